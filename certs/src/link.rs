@@ -1,5 +1,6 @@
-//! QUIC connections with mutual TLS between nodes. One connection per pair carries calls, datagrams
-//! and heartbeats.
+//! QUIC connections with mutual TLS between nodes. One connection per pair, the link, carries
+//! calls, datagrams and heartbeats. The payload of a heartbeat is a short status that the sender's
+//! service supplies.
 //!
 //! ```text
 //! caller                                      peer
@@ -11,14 +12,15 @@
 //!   | <------------------- status, body, FIN -- |
 //! ```
 //!
-//! Most short calls share a channel instead of opening a stream each. To a server in a LAN, that channel
-//! is a TLS connection over TCP if possible. Pings can also be rare or off ([`HeartbeatRate`]).
+//! Most short calls share a channel, which is a long-lived stream, instead of opening a stream
+//! each. To a server in a LAN, that channel is a TLS connection over TCP if possible. Pings can
+//! also be rare or off ([`HeartbeatRate`]).
 //!
 //! A connection is up after the first ping or pong, which proves that both sides accepted each
 //! other. Each endpoint has a random instance number, which is generated at the start. Two
 //! connections with the same instance number are duplicates: the one dialled by the smaller
-//! instance stays, the other one is drained. A new instance number at a known address is a
-//! restarted peer, whose old connection is closed immediately.
+//! instance stays, the other one is closed when it has no more calls. A new instance number at a
+//! known address is a restarted peer, whose old connection is closed immediately.
 //!
 //! Certificates are verified during the handshake and checked again with each heartbeat: if the
 //! peer's certificate has expired or its authority is no longer trusted, the connection is closed.
@@ -95,9 +97,9 @@ pub const RARE_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 /// longest blocking query (10 minutes plus jitter).
 pub const DEADLINE_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// If a blocking query has waited this long at a server before the attempt fails, it may try the
-/// servers of its earlier attempts again, and a server restarts its time limit for finding a
-/// leader. A rolling restart would otherwise use up the servers one by one.
+/// If an attempt of a blocking query fails after at least this long, the query may be sent again to
+/// the servers that failed earlier, and the server that handles it restarts its timeout for finding
+/// a leader. A rolling restart would otherwise use up the servers one by one.
 pub const RETRIES_RENEWED_AFTER: Duration = Duration::from_secs(1);
 
 /// Configuration of an endpoint.
@@ -134,9 +136,9 @@ pub enum HeartbeatRate {
     #[default]
     Off,
     /// One heartbeat per given interval, for an agent that can rely on gossip or belongs to a large
-    /// pool. The interval must not exceed [`RARE_HEARTBEAT_INTERVAL`]. This rate only applies after
-    /// the peer has agreed to it. The peer then reports changes of its payload without waiting for
-    /// a ping.
+    /// pool. The interval must not exceed [`RARE_HEARTBEAT_INTERVAL`]. The normal rate is used
+    /// until the peer has agreed to this one. The peer then reports changes of its payload without
+    /// waiting for a ping.
     Rare(Duration),
     /// One ping per second: a failed peer is detected within 3 s, or later on a very slow path.
     /// While many pings are lost, the fast rate is used instead.
@@ -148,8 +150,8 @@ pub enum HeartbeatRate {
 /// Resource limits for the peers of an endpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct LinkLimits {
-    /// Number of connections, including handshakes, from which incoming ones are refused. The
-    /// default allows for 10,000 agents that reconnect before their old connections have timed out.
+    /// Incoming connections are refused while this many are open or in their handshake. The default
+    /// allows for 10,000 agents that reconnect before their old connections have timed out.
     pub connections: usize,
     /// Maximum number of incoming handshakes that run or wait for their turn; one IP address may use
     /// half of them. Each takes about 1 ms of CPU time. From an eighth of this number (32 of 256), a
@@ -211,15 +213,15 @@ pub struct ServiceRejection {
     /// The codes below [`ServiceRejection::SERVICE_MIN`] are defined by the link, and services may
     /// use them too. The other codes are defined by each service.
     pub code: u16,
-    /// Truncated to 4 KiB.
+    /// The reason in words. The link truncates it to 4 KiB when it sends the rejection.
     pub message: String,
 }
 
 impl ServiceRejection {
     /// The header or body of the request is invalid.
     pub const MALFORMED: u16 = 1;
-    /// The request body is longer than [`REQUEST_LEN_MAX`], or than the lower limit of an
-    /// enrolment.
+    /// The request body is longer than [`REQUEST_LEN_MAX`], or than 64 KiB if an agent asks for a
+    /// certificate.
     pub const TOO_LARGE: u16 = 2;
     /// The lowest code that a service may define.
     pub const SERVICE_MIN: u16 = 16;
@@ -242,8 +244,8 @@ pub trait PeerService: Send + Sync + 'static {
     /// gateway. Must not block, nor may the future: both can run in the task that reads the peer's
     /// other requests.
     ///
-    /// The future is dropped when the caller cancels, the connection or channel ends, or the deadline
-    /// has passed and no transfer advances.
+    /// The future is dropped when the caller cancels, the connection or channel ends, or the
+    /// deadline has passed and no long request or reply is still arriving for this call.
     fn call(&self, peer: Arc<Identity>, from: SocketAddr, request: LinkRequest) -> ReplyFuture;
 
     /// Handles a datagram. Must not block.
@@ -262,9 +264,10 @@ pub struct PeerPath {
     pub peer: Option<Arc<Identity>>,
     pub addr: SocketAddr,
     pub state: PathState,
-    /// Smoothed round-trip time of the current connection.
+    /// Smoothed round-trip time of the current connection; `None` without a connection.
     pub rtt: Option<Duration>,
-    /// Number of recent heartbeats from both sides, at most 64 of each. Includes earlier connections to the same process.
+    /// Number of recent pings of both sides, including lost pings, at most 64 of each side.
+    /// Includes earlier connections to the peer, unless it has restarted since.
     pub heartbeats: u32,
     /// How many of `heartbeats` were lost or not answered.
     pub heartbeats_lost: u32,
@@ -274,12 +277,12 @@ pub struct PeerPath {
     /// Since when no packet of any kind has arrived; `None` if there was no connection yet.
     pub silent_since: Option<Instant>,
     /// When the first unanswered heartbeat was sent; `None` if all are answered or none are sent.
-    /// Local delays and long transfers move this time forward. Without a connection, it is the
-    /// value with which the last connection ended.
+    /// It moves forward if this process was stalled, or while long data from the peer delays the
+    /// answer. Without a connection, it is the value with which the last connection ended.
     pub unanswered_since: Option<Instant>,
     /// When this node last admitted a handshake from the peer's address, even if it then failed.
-    /// Only recorded for peers that are kept connected. The attempt is not authenticated, so its
-    /// source address may be forged.
+    /// Only recorded while `LinkEndpoint::connect` or `monitor` keeps the peer connected. The
+    /// attempt is not authenticated, so its source address may be forged.
     pub inbound_attempt: Option<Instant>,
     /// Payload of the peer's last heartbeat.
     pub heartbeat_payload: Bytes,

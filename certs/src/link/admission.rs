@@ -1,12 +1,13 @@
-//! Decides whether to accept a new connection or enrolment.
+//! Decides whether to accept a new connection, or an enrolment: an agent's request for a
+//! certificate.
 //!
 //! A handshake takes about a millisecond of CPU time, before the peer is authenticated. With many
 //! simultaneous handshakes, addresses are validated first (QUIC Retry), so that packets with forged
 //! addresses cost nothing. One address can use at most half of the handshakes.
 //!
 //! The number of enrolments is limited at a time and per second. Each costs two signatures and a
-//! request to the policy, and anyone who reaches the port can begin one. Their addresses are
-//! validated.
+//! check of the agent's credentials, and anyone who reaches the port can begin one. They are
+//! counted after the handshake, so their addresses cannot be forged.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 

@@ -1,7 +1,9 @@
-//! Client side of a call: writes the request to a new stream and reads the reply.
+//! Calling side of a call: sends the request and reads the reply, on a channel (a long-lived stream
+//! that many short calls share) or on a new QUIC stream.
 //!
-//! A cancelled call resets its stream, so that the peer does not execute a truncated request and
-//! stops working on it. A call outlasts its deadline while its transfer advances ([`crate::progress`]).
+//! A cancelled call with a stream of its own resets that stream, so that the peer does not execute
+//! a truncated request and stops working on it. A call outlasts its deadline while its transfer
+//! advances, that is, while a long request or reply keeps arriving ([`crate::progress`]).
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
@@ -26,7 +28,8 @@ use crate::{
 pub(super) const CANCELLED: VarInt = VarInt::from_u32(1);
 
 /// A peer can notice the deadline this much earlier than the caller, because the remaining time is
-/// sent in whole milliseconds and timers have the same resolution.
+/// sent in whole milliseconds and timers have the same resolution. If the peer gives up this close
+/// to the deadline, the call fails with `Deadline`, not with `ConnectionLost`.
 const DEADLINE_TOLERANCE: Duration = Duration::from_millis(5);
 
 /// Resets the stream on drop, unless the request was written completely.
@@ -44,7 +47,8 @@ impl Drop for RequestStream {
     }
 }
 
-/// The progress of the calls that have streams of their own, by stream. The peer reports it in datagrams.
+/// The progress of the calls that have streams of their own, by QUIC stream ID. The peer reports
+/// progress in datagrams, which extends the deadline of the call.
 #[derive(Debug, Default)]
 pub(super) struct StreamCalls(Mutex<BTreeMap<u64, Progress>>);
 
@@ -256,7 +260,8 @@ impl BodyBuffer {
         is_step
     }
 
-    /// Removes and decodes the request header. Panics with fewer than [`HEADER_LEN`] bytes.
+    /// Removes and decodes the request header. Fails for an unsupported version, and panics with
+    /// fewer than [`HEADER_LEN`] bytes.
     pub(super) fn take_header(&mut self) -> Result<RequestHeader, impl std::error::Error + use<>> {
         if self.rest.is_empty() {
             RequestHeader::decode(&self.first.split_to(HEADER_LEN))

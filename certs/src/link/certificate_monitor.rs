@@ -28,7 +28,8 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CertificateCheck {
     Valid,
-    /// A certificate was replaced since the handshake; a new connection is necessary.
+    /// This node's or the peer's certificate was replaced since the handshake. The connection stays
+    /// usable, but the dialling side must replace it. Returned at most once per `RENEWAL_INTERVAL`.
     Renew,
     /// The peer's certificate is no longer valid; the connection must be closed.
     Invalid(String),
@@ -42,7 +43,7 @@ pub(super) struct CertificateMonitor {
     /// When the next certificate in the peer's chain expires, in seconds since 1970; `None` if no
     /// readable certificate is still valid.
     next_expiry: Option<i64>,
-    /// Earliest time of the next renewal.
+    /// Earliest time at which a check may ask to replace the connection.
     next_renewal: Instant,
 }
 
@@ -110,7 +111,8 @@ pub(super) fn peer_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static
     chain.map(|chain| *chain).unwrap_or_default()
 }
 
-/// Returns when the next certificate of a chain expires, in seconds since 1970.
+/// Returns when the next certificate of a chain expires, in seconds since 1970. Skips expired and
+/// unreadable certificates; `None` if no other is left.
 pub(super) fn next_expiry(keys: &KeyStore, chain: &[CertificateDer<'_>]) -> Option<i64> {
     let now = keys.clock().now().unix_timestamp();
     let ends = chain.iter().filter_map(|der| CertificateValidity::from_der(der).ok());

@@ -10,12 +10,14 @@
 //!   | -- cancel 3 ------------------------------> |
 //! ```
 //!
-//! Each channel belongs to a connection, which proves that the peer is alive and still trusted. It ends
-//! with the connection, and its calls fail as if they had streams of their own. In a LAN it is a TLS
-//! connection over TCP ([`tcp`]). On the WAN, and where TCP is blocked or keeps failing, it is a stream of the QUIC
-//! connection; there are several, so that a lost packet delays only a part of the calls. Calls use streams
-//! of their own until a channel is open, if their request is long, or if the peer does not support
-//! channels. Client agents only open one when they call often: it costs a handshake and a file of the server.
+//! The shared stream is called a channel. Each channel belongs to a QUIC connection, which proves
+//! that the peer is alive and still trusted. It ends with the connection, and its calls fail as if
+//! they had streams of their own. In a LAN it is a TLS connection over TCP ([`tcp`]). On the WAN,
+//! and where TCP is blocked or keeps failing, it is a stream of the QUIC connection; there are
+//! several, so that a lost packet delays only a part of the calls. Calls use streams of their own
+//! until a channel is open, if their request is long, or if the peer does not support channels.
+//! Client agents only open one when they call often: it costs the server a handshake and a file
+//! descriptor.
 
 pub(super) mod driver;
 pub(super) mod frame;
@@ -140,7 +142,7 @@ struct Replies {
     connection: Arc<LinkConnection>,
 }
 
-/// Why there is no channel.
+/// Why a channel could not be opened, or why an open channel has ended.
 #[derive(Debug, thiserror::Error)]
 enum OpenError {
     #[error("the peer does not support channels")]
@@ -150,8 +152,8 @@ enum OpenError {
 }
 
 impl CallChannels {
-    /// Returns the open channels in turn; `None` if none is open, or if the request is too long for a
-    /// channel. The request then needs a stream of its own.
+    /// Returns one of the open channels, round robin; `None` if none is open, or if the request is
+    /// too long for a channel. The request then needs a stream of its own.
     pub(super) fn select(&self, request_len: usize) -> Option<Arc<CallChannel>> {
         let open = self.open.load();
         let turn = self.next.fetch_add(1, Relaxed);
@@ -159,7 +161,8 @@ impl CallChannels {
         (request_len <= REQUEST_LEN_MAX).then(|| Arc::clone(channel))
     }
 
-    /// Counts a call. Returns the number of calls in the current interval.
+    /// Counts a call that found no channel. Returns the number of such calls in the current
+    /// `COUNT_INTERVAL`, including this one.
     fn count(&self, now: Instant) -> u32 {
         let mut counted = self.counted.lock();
         let current = counted.filter(|(began, _)| now < *began + COUNT_INTERVAL);
@@ -168,7 +171,8 @@ impl CallChannels {
     }
 
     /// Starts the task that keeps channels open, unless it was started before. Called for each call
-    /// that finds no channel. A client agent in a LAN waits until it calls often.
+    /// that finds no channel. On a client agent in a LAN, it only counts the call until
+    /// `CLIENT_CALLS_MIN` is reached.
     pub(super) fn open(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>) {
         let config = &shared.config;
         let channels = &connection.channels;
@@ -191,7 +195,8 @@ impl CallChannels {
     }
 }
 
-/// Keeps channels open. Ends if the peer does not support them.
+/// Keeps channels open, over TCP if possible and otherwise over QUIC, and reopens them when they
+/// end. Only returns if the peer does not support channels.
 async fn maintain(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>) {
     let mut tcp_failures = 0;
     loop {
@@ -224,6 +229,7 @@ async fn maintain(shared: &Arc<EndpointState>, connection: &Arc<LinkConnection>)
 }
 
 /// Opens [`QUIC_CHANNELS`] channels on streams of the connection, and runs them until one ends.
+/// Returns why it ended, or why one could not be opened.
 async fn run_quic(shared: &EndpointState, connection: &Arc<LinkConnection>) -> OpenError {
     let within = LinkTimeouts::new(shared.config.profile).late_handshake;
     let mut streams = Vec::new();
@@ -267,7 +273,8 @@ async fn run_all<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     }
 }
 
-/// Exchanges the hellos that open a channel. `me` is the instance number of this node.
+/// Exchanges the hellos that open a channel. `me` is the random number that this node chose at its
+/// start. Fails with `Unsupported` if the peer responds with anything but a hello.
 async fn greet(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     me: u64,
@@ -366,8 +373,9 @@ impl FrameHandler for Replies {
         Ok(())
     }
 
-    /// Handles a copy like the original. That is safe because only replies of a single frame are
-    /// repeated: whichever arrives first ends the call, and the other one is ignored.
+    /// Handles the copy of a reply, which has arrived in a datagram, like the original. That is
+    /// safe because only replies of a single frame are repeated: whichever arrives first ends the
+    /// call, and the other one is ignored.
     fn handle_copy(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame> {
         self.handle(id, frame)
     }

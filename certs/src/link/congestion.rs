@@ -5,8 +5,9 @@
 //! all calls and heartbeats would wait behind it. [`QueueLimit`] therefore follows the delay, as FAST TCP does
 //! (Wei, Jin, Low, Hegde 2006).
 //!
-//! It yields to other traffic that fills the queue. Below [`WINDOW_FAIR`] it only does so if the queue is long or
-//! overflows: on a thin line, that window alone is a queue of seconds.
+//! The window, the number of bytes that may be in flight, shrinks for other traffic that fills the
+//! queue. Below [`WINDOW_FAIR`] it only does so if the queue is long or overflows: on a slow line,
+//! that window alone is a queue of seconds.
 
 use std::{
     any::Any,

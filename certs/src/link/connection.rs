@@ -2,6 +2,10 @@
 //!
 //! The task accepts streams, receives datagrams and sends heartbeats until one side closes the
 //! connection. When this side closes it, the reason is sent to the peer.
+//!
+//! Each heartbeat carries a payload, which is a short status of its sender. The dialling side can
+//! ask for rare pings, up to 15 s apart. A channel is a long-lived stream that carries many short
+//! calls.
 
 use std::{
     net::SocketAddr,
@@ -42,7 +46,7 @@ use crate::{
     store::KeyGeneration,
 };
 
-/// Longest close reason of a peer that is stored and logged.
+/// A peer's reason for closing is cut to this many characters before it is stored and logged.
 const REASON_LEN_MAX: usize = 300;
 
 /// Application error code for closing a connection.
@@ -80,7 +84,8 @@ pub(super) struct LinkConnection {
     pub(super) addr: SocketAddr,
     pub(super) peer: Arc<Identity>,
     pub(super) initiator: Initiator,
-    /// Instance number of the peer, after its first heartbeat.
+    /// The random number that the peer chose at its start, which reveals a restart. Unset until the
+    /// peer's first heartbeat has brought the connection up.
     pub(super) instance: SetOnce<u64>,
     pub(super) heartbeat: Mutex<HeartbeatMonitor>,
     pub(super) heartbeat_rate: watch::Sender<HeartbeatRate>,
@@ -96,7 +101,8 @@ pub(super) struct LinkConnection {
     /// Set on the dialling side when the peer reports that it has replaced the certificate that it
     /// showed.
     pub(super) peer_requests_renewal: AtomicBool,
-    /// Number of running calls in both directions. A drained connection is closed when it is zero.
+    /// Number of running calls in both directions. Draining a connection, for example a duplicate,
+    /// waits until this number is zero and then closes it.
     active_calls: AtomicUsize,
     pub(super) channels: CallChannels,
     pub(super) stream_calls: StreamCalls,
@@ -175,8 +181,8 @@ impl LinkConnection {
         self.quic.close(VarInt::from_u32(close as u32), reason.as_bytes());
     }
 
-    /// Returns why the connection was closed. If it is still open, the reason names the channel: a
-    /// call is also lost when only its channel ends.
+    /// Returns why the connection was closed. If it is still open, returns "its channel for
+    /// requests was closed", because a call is also lost when only its channel ends.
     pub(super) fn close_reason(&self) -> Arc<str> {
         if let Some(reason) = self.local_close_reason.get() {
             return Arc::clone(reason);
@@ -285,7 +291,7 @@ fn handle_datagram(
         (Datagram::Renew, Initiator::Local) => {
             connection.peer_requests_renewal.store(true, Ordering::Relaxed);
         }
-        // Not valid from this side.
+        // Only the dialling side renews, and only a probe expects echo replies.
         (Datagram::Renew | Datagram::EchoReply(_), _) => {}
     }
 }
@@ -399,8 +405,8 @@ fn negotiate_rate(
     }
 }
 
-/// Checks whether the peer still responds, and returns the next actions. Also turns the repetition
-/// of frames on if packets were lost.
+/// Returns the ping to send, if any, and the time of the next check. An error means that the peer
+/// no longer responds. If packets were lost, also starts sending short calls and replies twice.
 fn check_heartbeat(
     shared: &EndpointState,
     connection: &LinkConnection,
@@ -479,7 +485,8 @@ pub(super) fn is_refusal(error: &ConnectionError) -> bool {
     matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == TransportErrorCode::CONNECTION_REFUSED)
 }
 
-/// Tells whether the peer has answered with the TLS alert `no_application_protocol`.
+/// Tells whether the peer has answered with the TLS alert `no_application_protocol`, as it does if
+/// a LAN endpoint dials a WAN port, for example.
 pub(super) fn is_other_protocol(error: &ConnectionError) -> bool {
     matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == TransportErrorCode::crypto(120))
 }

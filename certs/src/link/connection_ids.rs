@@ -24,8 +24,9 @@ const _: () = assert!(
     "stale handshakes are recognised by the length of their IDs"
 );
 
-/// Generates connection IDs. Unlike quinn's generator, it accepts all IDs, because packets of
-/// connections from before a restart must be answered with a reset.
+/// Generates connection IDs. Unlike quinn's generator, it does not reject received IDs that it has
+/// not generated, because packets of connections from before a restart must be answered with a
+/// reset.
 pub(super) struct ConnectionIds {
     tag: [u8; SERVER_PREFIX_LEN],
     random: StdRng,

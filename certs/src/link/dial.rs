@@ -24,21 +24,23 @@ use crate::{
     },
 };
 
-/// How often a call looks for a connection, and waits for an attempt if there is none. Another
-/// round follows a successful attempt, whose connection may already be lost, and a failed attempt
-/// of a caller that expected another identity.
+/// Maximum number of rounds in which a call looks for a connection, and waits for an attempt if
+/// there is none. Another round follows a successful attempt, whose connection may already be lost,
+/// and a failed attempt of a caller that expected another identity.
 const ATTEMPTS_MAX: usize = 3;
 
-/// Period over which renewals are spread, because a server with a new certificate can have
-/// thousands of clients.
+/// Longest random delay before a connection is renewed, that is, replaced by one with a new
+/// certificate. Renewals are spread because a server with a new certificate can have thousands of
+/// clients.
 const RENEWAL_SPREAD: Duration = Duration::from_secs(10);
 
-/// Time until new calls to all reachable peers use a replaced certificate, if the first renewal of
-/// each connection succeeds; a failed one is repeated after a minute. Calls that still run on an
-/// old connection fail if the authority of the old certificate is removed.
+/// Time after a certificate was replaced until new calls to all reachable peers use connections
+/// with the new one, if each reconnect succeeds; a failed one is repeated after a minute. Calls
+/// that still run on an old connection fail if the authority of the old certificate is removed.
 pub const RENEWAL_DURATION_MAX: Duration = Duration::from_secs(15);
 
-/// Reports the result of an attempt to all waiting callers, also when it is cancelled.
+/// Reports the result of an attempt to all waiting callers. If it is dropped without a result, they
+/// get `ShuttingDown`.
 struct OutcomeReport(DialOutcome);
 
 impl OutcomeReport {
@@ -139,8 +141,9 @@ impl EndpointState {
         }
     }
 
-    /// Opens a connection and waits for the first heartbeat of the peer. After a timeout, the
-    /// handshake continues in the background until [`LinkTimeouts::late_handshake`].
+    /// Opens a connection and waits for the first heartbeat of the peer. Fails after
+    /// `LinkTimeouts::handshake`, but the handshake then continues in the background until
+    /// [`LinkTimeouts::late_handshake`], unless the peer has another connection.
     async fn establish(self: &Arc<Self>, to: &LinkTarget) -> Result<(), ConnectError> {
         let LinkTimeouts { handshake: within, late_handshake, .. } =
             LinkTimeouts::new(self.config.profile);
@@ -209,9 +212,10 @@ impl EndpointState {
         }
     }
 
-    /// Dials a peer directly or through its gateways. If a gateway does not respond in time, the next
-    /// one is tried in parallel. This is only the QUIC handshake: the caller must limit its time, and
-    /// the connection is not registered as a link.
+    /// Dials a peer directly or through its gateways. If a gateway does not respond in time, the
+    /// next one is tried in parallel; a rejected certificate ends all tries. This is only the QUIC
+    /// handshake: the caller must limit its time, and the connection gets no heartbeats and no
+    /// entry in the table of peers.
     pub(super) async fn connect_quic(
         self: &Arc<Self>,
         to: &LinkTarget,
@@ -308,9 +312,11 @@ impl EndpointState {
         }
     }
 
-    /// Replaces a connection that this node dialled by a new one, so that both sides use their current
-    /// certificates. This happens in the background, after a random delay of up to [`RENEWAL_SPREAD`].
-    /// The old connection is drained; if dialling fails, it stays while its certificates are valid.
+    /// Replaces a connection that this node dialled by a new one, so that both sides use their
+    /// current certificates. This happens in the background, after a random delay of up to
+    /// [`RENEWAL_SPREAD`]. The old connection is closed when its calls have ended; if dialling
+    /// fails, it stays while its certificates are valid. Does nothing if `old` is no longer in use
+    /// after the delay.
     pub(super) fn renew(self: &Arc<Self>, old: &Arc<LinkConnection>) {
         let shared = Arc::clone(self);
         let old = Arc::clone(old);
@@ -332,7 +338,8 @@ impl EndpointState {
         });
     }
 
-    /// Keeps a connection to a peer until cancelled.
+    /// Dials a peer, and again whenever the attempt fails or the connection ends, until `token` is
+    /// cancelled or the endpoint closes. `retry_signal` ends the pause between two attempts early.
     pub(super) async fn maintain_connection(
         self: Arc<Self>,
         to: LinkTarget,

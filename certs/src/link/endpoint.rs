@@ -1,4 +1,8 @@
 //! A UDP socket with all its connections, and the handle to use them.
+//!
+//! Peers are identified by their addresses. A peer behind a gateway has a virtual address, to which
+//! no packet is sent. Draining a connection means closing it when it has no more calls. A channel
+//! is a long-lived stream that carries many short calls.
 
 mod listener;
 pub(super) mod release;
@@ -59,11 +63,12 @@ use crate::{
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Interval at which a replaced or unused connection is checked. It stays open at least this long,
-/// so that the peer knows about the new one and callers that are about to use it can continue.
+/// so that the peer learns of the replacement, and callers that are about to use the old connection
+/// can continue.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The number of channels and streams of client agents that are served between two rounds of all other
-/// tasks.
+/// How many woken tasks that serve client agents may run ahead of any other task. The rest wait in
+/// a queue, so that thousands of agents cannot delay Raft's heartbeats.
 const CLIENT_TURNS: usize = 16;
 
 /// Connects to peers over one UDP socket. Clones are handles to the same endpoint.
@@ -91,7 +96,7 @@ pub(super) struct EndpointState {
     pub(super) gateway_failures: Mutex<GatewayFailures>,
     pub(super) table: Mutex<PeerTable>,
     pub(super) timer: Arc<CoarseTimer>,
-    /// Wakes the tasks that serve the requests of client agents.
+    /// Wakes the tasks that serve the requests of client agents, only `CLIENT_TURNS` at a time.
     woken: WakeQueue,
     pub(super) payload: Mutex<OwnPayload>,
     warnings: Mutex<WarningLimiter>,
@@ -163,15 +168,15 @@ impl LinkEndpoint {
         self.0.config.keys.clock()
     }
 
-    /// Returns how long the own certificate remains valid.
+    /// Returns how long this node's certificate remains valid; zero if it has expired.
     pub fn certificate_life(&self) -> Duration {
         let end = self.0.config.keys.validity().not_after;
         (end - self.clock().now()).try_into().unwrap_or_default()
     }
 
-    /// Sends a request and waits for its reply until the deadline, or longer while a transfer advances.
-    /// Connects first if necessary, but fails at once during the backoff after a failed attempt.
-    /// Dropping the future cancels the request at the peer.
+    /// Sends a request and waits for its reply until the deadline, or longer while a long request
+    /// or reply is still being transferred. Connects first if necessary, but fails at once during
+    /// the backoff after a failed attempt. Dropping the future cancels the request at the peer.
     pub async fn call(
         &self,
         to: &LinkTarget,
@@ -215,7 +220,9 @@ impl LinkEndpoint {
         self.0.routes.load().gateways(addr)
     }
 
-    /// Keeps a connection to a peer until [`LinkEndpoint::disconnect`]; reconnects when it is lost.
+    /// Keeps a connection to a peer until [`LinkEndpoint::disconnect`]; dials in the background,
+    /// and reconnects when it is lost. Does nothing if the address is already kept connected, even
+    /// if `to` expects another identity.
     pub fn connect(&self, to: &LinkTarget) {
         if let Some(wanted) = self.0.table.lock().keep_connected(to) {
             self.0.spawn(Arc::clone(&self.0).maintain_connection(to.clone(), wanted));
@@ -235,8 +242,9 @@ impl LinkEndpoint {
         self.0.table.lock().set_heartbeat_rate(addr, rate);
     }
 
-    /// Reverts [`LinkEndpoint::monitor`] without closing the connection. On the WAN, it times out
-    /// when neither side uses it; in a LAN, heartbeats keep it open.
+    /// Reverts [`LinkEndpoint::monitor`] or `connect`: resets the heartbeat rate and stops
+    /// reconnecting, but does not close the connection. On the WAN, the connection times out when
+    /// neither side uses it; in a LAN, heartbeats keep it open.
     pub fn stop_monitoring(&self, to: &LinkTarget) {
         self.0.table.lock().stop_keeping(to.addr);
     }
@@ -251,8 +259,9 @@ impl LinkEndpoint {
         self.0.notify_change();
     }
 
-    /// Reverts [`LinkEndpoint::connect`]. A connection that this node dialled is closed when it has
-    /// no more calls, unless the peer is kept connected again by then.
+    /// Reverts [`LinkEndpoint::connect`]. A connection that this node dialled, even just for a
+    /// call, is closed when it has no more calls, at the earliest after 3 s, unless the peer is
+    /// kept connected again by then.
     pub fn disconnect_when_idle(&self, to: &LinkTarget) {
         let Some(connection) = self.0.table.lock().disconnect_when_idle(to.addr) else { return };
         let shared = Arc::clone(&self.0);
@@ -266,8 +275,8 @@ impl LinkEndpoint {
         ));
     }
 
-    /// Sends a datagram, which may be lost. Without a connection, the datagram is dropped, and the
-    /// peer is dialled unless its backoff still lasts.
+    /// Sends a datagram, which may be lost. Without a connection, it fails with `NoPath` instead of
+    /// waiting, and the peer is dialled unless its backoff still lasts.
     pub fn datagram(&self, to: &LinkTarget, data: Bytes) -> Result<(), DatagramError> {
         let Some(Ok(connection)) = self.0.existing_connection(to) else {
             // [`LinkEndpoint::paths`] contains the reason if this fails.
@@ -328,7 +337,8 @@ impl LinkEndpoint {
         self.0.table.lock().retry_spread = spread;
     }
 
-    /// Returns the number of connections, including those that are being closed.
+    /// Returns the number of connections, including those that are in their handshake or being
+    /// closed.
     pub fn open_connections(&self) -> usize {
         self.0.quic.open_connections()
     }
@@ -349,8 +359,9 @@ impl LinkEndpoint {
 }
 
 impl EndpointState {
-    /// Runs work for a peer. Work for client agents takes turns, so that it cannot delay the Raft
-    /// messages of servers.
+    /// Runs work for a peer with this `role`. Work for a server runs directly. Work for client
+    /// agents is woken only a few tasks at a time, so that it cannot delay the Raft messages of
+    /// servers.
     pub(super) async fn serve_in_turn(
         &self,
         role: NodeRole,
@@ -364,8 +375,9 @@ impl EndpointState {
         self.service.get().and_then(Weak::upgrade)
     }
 
-    /// Notes a failure of the gateway through which this node dialled a silent connection. Does
-    /// nothing for accepted or direct connections.
+    /// Marks the gateway through which this node dialled `connection` as failed, so that it is
+    /// tried last next time. Call this when the peer has stopped responding. Does nothing for
+    /// accepted or direct connections.
     pub(super) fn note_gateway_failure(&self, connection: &LinkConnection) {
         let gateway = canonical(connection.quic.remote_address());
         if connection.initiator == Initiator::Local && gateway != connection.addr {
@@ -432,7 +444,8 @@ impl EndpointState {
         }
     }
 
-    /// Logs a warning, unless one with the same IP address and reason was logged recently.
+    /// Logs `what` as a warning, unless one with the same IP address and `reason` was logged within
+    /// a minute, or too many different warnings were.
     pub(super) fn warn_once(&self, addr: SocketAddr, what: &str, reason: &str) {
         if self.warnings.lock().should_log(Instant::now(), addr.ip(), reason) {
             warn!(%addr, reason, me = %self.config.me, "{what}");

@@ -8,9 +8,10 @@
 //!   | <------------------------------------------- close -- |   also after 10 s, or any other input
 //! ```
 //!
-//! They use the socket of the links and a protocol name (ALPN) of their own. Connections with any
-//! other protocol name need a valid certificate, as without this module. Before a peer has shown
-//! one, the server buffers only as much as the longest request.
+//! Such a connection is an enrolment. Enrolments use the socket of the links, which are the regular
+//! connections between nodes, and a protocol name (ALPN) of their own. Connections with any other
+//! protocol name need a valid certificate, as without this module. Before a peer has shown one, the
+//! server buffers only as much as the longest request.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -142,9 +143,10 @@ impl EnrolmentAcceptor {
         }
     }
 
-    /// If the peer has asked for an enrolment, serves it unless a limit is reached, closes the
-    /// connection and returns true. Otherwise the connection is a link, and gets its full receive
-    /// window. `holder` is the identity in the peer's certificate, if it has shown one.
+    /// Returns true if the peer has asked for an enrolment, which was then served, or refused
+    /// because of a limit; the connection is closed in both cases. Returns false for a link, and
+    /// gives it its full receive window. `holder` is the identity in the peer's certificate, if it
+    /// has shown one.
     pub(super) async fn serve_if_requested(
         &self,
         quic: &Connection,

@@ -13,7 +13,9 @@
 //!            8 echo reply | number u64 | clock i64 (microseconds since 1970)
 //! ```
 //!
-//! Numbers are big-endian. Unknown datagrams are ignored, so that later versions can add some.
+//! Numbers are big-endian. The deadline is the remaining time, and `instance` is a random number
+//! that the sender chose at its start. Unknown datagrams are ignored, so that later versions can
+//! add some.
 
 use std::time::Duration;
 
@@ -82,8 +84,8 @@ pub(super) struct UnsupportedVersion {
     found: u8,
 }
 
-/// Tells whether a datagram, the start of a stream and a frame of a channel can be parsed. For fuzz
-/// tests.
+/// For fuzz tests. Returns whether `datagram` parses, whether `stream` starts with a request
+/// header, and whether `stream` starts with a frame of a channel, in this order.
 pub fn parses_frame(datagram: Bytes, stream: &[u8]) -> [bool; 3] {
     let header =
         stream.get(..HEADER_LEN).is_some_and(|header| RequestHeader::decode(header).is_ok());

@@ -55,8 +55,9 @@ impl HandshakeQueue {
         Self { turns: Semaphore::new(TURNS), state: Mutex::default() }
     }
 
-    /// Tells whether a further peer may wait: always, except during an overload with a full queue. The
-    /// caller must then refuse the peer, and the overload is extended. Call this before [`Self::wait`].
+    /// Tells whether a further peer may wait: always, except during an overload with a full queue.
+    /// A result of `false` extends the overload, and the caller must refuse the peer. Call this
+    /// before [`Self::wait`].
     pub(super) fn admit(&self) -> bool {
         let mut state = self.state.lock();
         let now = Instant::now();
@@ -68,8 +69,9 @@ impl HandshakeQueue {
         !is_full
     }
 
-    /// Waits for a turn; `None` after [`WAIT_MAX`], when the handshake must be refused. The future
-    /// must only be dropped when the endpoint closes, because it would stay counted as waiting.
+    /// Waits for a turn; `None` after [`WAIT_MAX`], which starts an overload and means that the
+    /// handshake must be refused. The future must only be dropped when the endpoint closes, because
+    /// it would stay counted as waiting.
     pub(super) async fn wait(&self) -> Option<HandshakeTurn<'_>> {
         self.state.lock().waiting += 1;
         let permit = timeout(WAIT_MAX, self.turns.acquire()).await.ok().and_then(Result::ok);

@@ -1,8 +1,9 @@
 //! Detects failed connections by heartbeats.
 //!
 //! The monitoring side sends pings, the other side responds with pongs. In a LAN, the dialling side
-//! monitors, rarely if both agree. On the WAN, each side sets its own rate ([`HeartbeatRate`]): high while
-//! requests are pending, once per second to detect failures, and none for unused connections.
+//! pings twice per second, or less often if both sides agree to rare pings. On the WAN, each side
+//! sets its own rate ([`HeartbeatRate`]): high while it sends requests, once per second to detect
+//! failures, and none for unused connections.
 //!
 //! ```text
 //!   ping --> lost   grace          1 s and a round trip   1.9 s: failed
@@ -17,8 +18,11 @@
 //! nor does the time that an answer waits behind a long transfer or on a very slow path.
 //!
 //! The federation does not wait for connections to close if a whole datacenter is silent. So that
-//! it can tell a pause from a loss early, the last ping is repeated rapidly from the moment when a
-//! pause would be over ([`silence_limit`]).
+//! it can tell a pause (an interruption of up to 1 s) from a loss early, the last ping is repeated
+//! rapidly from the moment when a pause would be over ([`silence_limit`]).
+//!
+//! A check is one run of `HeartbeatMonitor::check`. Each heartbeat carries a payload, which is a
+//! short status of its sender. A local delay is a time in which this process did not run.
 
 mod window;
 
@@ -50,7 +54,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest interruption of a WAN line, or pause of a peer, that must not look like a failure.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Interval between the repetitions of a ping when a pause would be over.
+/// Interval at which a ping on the WAN is repeated once it has been unanswered for `PAUSE_MAX` plus
+/// a round trip.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(40);
 
 /// Margin that [`silence_limit`] adds to a pause. Three repetitions fit into it, so that a lost packet
@@ -78,8 +83,8 @@ const LOCAL_DELAY_MIN: Duration = Duration::from_millis(500);
 /// trip extends both by the difference.
 const RTT_EXPECTED_MAX: Duration = Duration::from_millis(300);
 
-/// If this many bytes arrive within [`RETRY_INTERVAL`], or between two later checks, a long transfer
-/// is under way. That is 130 kbit/s.
+/// If this many bytes arrive within [`RETRY_INTERVAL`], or between two checks that are further
+/// apart, a long transfer is under way. 4 KiB in 250 ms are 130 kbit/s.
 const TRANSFER_LEN_MIN: u64 = 4 << 10;
 
 /// Percentage of lost pings from which the fast rate replaces the normal rate. It is below the loss
@@ -103,7 +108,8 @@ pub(super) struct HeartbeatSchedule {
     expects_pings: bool,
     /// Whether this side sends no pings while the peer does.
     defers_to_peer: bool,
-    /// Whether a ping is repeated every [`REPEAT_INTERVAL`] when a pause would be over.
+    /// Whether an unanswered ping is repeated every [`REPEAT_INTERVAL`] once it has waited longer
+    /// than a pause can explain. True on the WAN.
     repeats_pings: bool,
 }
 
@@ -127,7 +133,8 @@ pub(super) struct HeartbeatMonitor {
     /// When a packet of any kind was last noticed. Packets other than heartbeats are only noticed
     /// at the next check.
     last_packet: Instant,
-    /// The time of the check before the one that noticed the last packet. The packet is not older.
+    /// The earliest time at which the last packet can have arrived: the time of the check before
+    /// the one that noticed it.
     last_packet_earliest: Instant,
     /// QUIC's total of received packets at the last check.
     packets_received: u64,
@@ -224,7 +231,8 @@ pub(super) fn excess_rtt(rtt: Duration) -> Duration {
 }
 
 /// Returns how long a ping on the WAN can stay unanswered because of a pause: 1.26 s for a round
-/// trip of 80 ms. A longer silence is a failure.
+/// trip of 80 ms. The federation takes a longer silence for a failure, although the connection only
+/// closes later.
 ///
 /// A pause also hits a ping that was sent up to a round trip before it. The first ping after the
 /// pause then needs another round trip.
@@ -243,8 +251,8 @@ impl RecentPings {
     /// Returns the fast rate instead of the normal one while many pings are lost, because fast
     /// pings show sooner that the line has recovered.
     ///
-    /// The loss refers to at least 64 pings, so a new connection needs five losses: 4 of 64 are
-    /// 6.25 %, and 5 are 7.8 %.
+    /// The lost pings are divided by at least 64, even if fewer were sent, so a new connection
+    /// needs five losses: 4 of 64 are 6.25 %, and 5 are 7.8 %.
     pub(super) fn adjust(&self, wanted: HeartbeatRate) -> HeartbeatRate {
         let (count, lost) = self.counts();
         let is_lossy = lost * 100 >= FAST_FROM_PERCENT * count.max(window::LEN);
@@ -320,7 +328,8 @@ impl HeartbeatMonitor {
         Ok(actions)
     }
 
-    /// Handles the answer to a ping. Returns whether the payload has changed.
+    /// Handles the answer to a ping. Any such answer ends the wait for all pings sent so far.
+    /// Returns whether the peer's payload has changed.
     pub(super) fn receive_pong(&mut self, now: Instant, heartbeat: &HeartbeatFrame) -> bool {
         // Ignore answers to pings that were never sent.
         if heartbeat.seq <= self.pings_sent {
@@ -379,8 +388,9 @@ impl HeartbeatMonitor {
         self.last_heard.max(self.last_packet_earliest) + overdue
     }
 
-    /// Extends the timeouts by the time that this check is late. This node was then delayed itself,
-    /// and may not have processed the peer's packets yet.
+    /// Extends the timeouts by the time that this check is late, if that is at least
+    /// `LOCAL_DELAY_MIN`. This node was then delayed itself, and may not have processed the peer's
+    /// packets yet.
     fn compensate_local_delay(&mut self, now: Instant) {
         let late = now.saturating_duration_since(self.next_check);
         if late < LOCAL_DELAY_MIN {

@@ -1,8 +1,9 @@
 //! Measures the path to a peer for an operator.
 //!
-//! Each probe has a connection of its own, so that it shows what works now, and not what worked when the link was
-//! opened. That connection takes the same route as the link, also through gateways. It carries no heartbeats, so
-//! neither side ever uses it as its link.
+//! Each probe has a connection of its own, so that it shows what works now, and not what worked
+//! when the link, the regular connection to the peer, was opened. The probe's connection takes the
+//! same route as the link, also through gateways. It carries no heartbeats, so neither side ever
+//! uses it as its link.
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -27,7 +28,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 const ECHOES: usize = 100;
 const ECHO_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long a response may take in addition to two round trips.
+/// After the last test packet, the probe waits this long plus two round trips. Packets that still
+/// have no response then count as lost.
 const ECHO_MARGIN: Duration = Duration::from_millis(500);
 
 const TCP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -50,7 +52,8 @@ pub struct PathMeasurement {
     pub loss_percent: Option<u32>,
     /// Median round-trip time of the test packets, or QUIC's estimate if none got a response.
     pub rtt: Duration,
-    /// How far the peer's clock is ahead, to within half a round trip; `None` without a response.
+    /// How far the peer's clock is ahead (negative if it is behind), to within half a round trip;
+    /// `None` without a response.
     pub clock_ahead: Option<time::Duration>,
 }
 
@@ -145,7 +148,8 @@ impl LinkEndpoint {
         })
     }
 
-    /// Returns the number of sent test packets, and a sample for each response.
+    /// Sends up to `ECHOES` test packets, fewer if the deadline is near. Returns their number, and
+    /// a sample for each response. Fails if the connection closes.
     async fn exchange_echoes(
         &self,
         quic: &quinn::Connection,

@@ -1,8 +1,10 @@
-//! Tells agents that ping rarely about a new heartbeat payload, and checks their certificates after a
-//! change of the keys.
+//! Wakes a server's connections to agents that ping rarely, when the server's heartbeat payload
+//! (its status) or its keys change. Each connection then sends the new payload and checks its
+//! certificates.
 //!
-//! One task of a server watches for both, instead of a timer for each of thousands of connections. It
-//! wakes them a few at a time: the payload changes during elections, which must not wait for this.
+//! One task of a server watches for both, instead of a timer for each of thousands of connections.
+//! It wakes the connections a few at a time: the payload changes during elections, which must not
+//! wait for this.
 
 use std::{sync::Arc, time::Duration};
 

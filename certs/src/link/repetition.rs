@@ -6,9 +6,10 @@
 //! ```
 //!
 //! A lost packet would double the time of a call, and a long reply delays all that follow it on its
-//! stream. After either has happened, each short frame of a channel is therefore repeated in a datagram.
-//! The receiver uses the one that arrives first, so a request still runs once. Heartbeats are not
-//! repeated: they measure the loss. Versions before 0.3 ignore the copies.
+//! stream. For a while after either has happened, each short frame of a channel (a stream that many
+//! calls share) is therefore repeated in a datagram. The receiver uses the one that arrives first,
+//! so a request still runs once. Heartbeats are not repeated: they measure the loss. Versions
+//! before 0.3 ignore the copies.
 
 use std::{
     collections::BTreeMap,
@@ -64,7 +65,8 @@ struct RepetitionState {
     lost_packets: u64,
     /// Until when frames are repeated; `None` before the first loss or long body.
     needed_until: Option<Instant>,
-    /// The outbox that receives the copies for each channel, by the ID of the channel's stream.
+    /// The queue in which the peer's copies wait for each channel's task, by the ID of the
+    /// channel's stream.
     channels: BTreeMap<u64, Weak<Outbox>>,
 }
 
@@ -85,7 +87,7 @@ impl Repetitions {
         }
     }
 
-    /// Passes a copy to its channel, unless that has ended.
+    /// Passes a received copy to the channel on `stream`, or drops it if that channel has ended.
     pub(super) fn receive(&self, stream: u64, frame: Bytes) {
         let outbox = self.state.lock().channels.get(&stream).and_then(Weak::upgrade);
         if let Some(outbox) = outbox {

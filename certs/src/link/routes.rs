@@ -77,9 +77,9 @@ fn key(dc: &Datacenter, node: &NodeName) -> (Datacenter, NodeName) {
 }
 
 impl GatewayFailures {
-    /// Returns at most `GATEWAYS_MAX` gateways, in the order in which to try them. Those without a
-    /// known failure come first, in an order that depends on the peer; failed ones follow, oldest
-    /// failure first.
+    /// Returns at most `GATEWAYS_MAX` of the gateways of the peer `addr`, in the order in which to
+    /// try them. Those without a known failure come first, in an order that depends on the peer;
+    /// failed ones follow, oldest failure first.
     pub(super) fn order(&self, addr: SocketAddr, gateways: &[SocketAddr]) -> Vec<SocketAddr> {
         let weight = |gateway: &SocketAddr| {
             let mut hasher = DefaultHasher::new();

@@ -1,7 +1,10 @@
-//! Server side of a call: reads the request, calls the service and writes the reply.
+//! Answering side of a call: reads the request, calls the service and writes the reply.
 //!
 //! Each step has a timeout, so that slow streams are closed. The call is cancelled when the caller
 //! stops waiting. A long request may outlast its deadline while it arrives ([`crate::progress`]).
+//!
+//! A stream can also carry a channel, which many short calls share. It then starts with a short
+//! greeting, the hello, instead of a request header.
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -30,17 +33,17 @@ use crate::{
 /// is.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Request bodies up to this length are read at once. A longer body needs one of the connection's
-/// few permits ([`super::LinkLimits::large_bodies`]), which limits the memory that a peer can
-/// occupy.
+/// Request bodies up to this length are read without waiting for a permit. A longer body needs one
+/// of the connection's few permits ([`super::LinkLimits::large_bodies`]), which limits the memory
+/// that a peer can occupy.
 const SMALL_BODY_LEN: usize = 64 << 10;
 
-/// Longest reply that counts as short. A longer reply keeps a thin line busy for a noticeable time.
+/// Longest reply that counts as short. A longer reply keeps a slow line busy for a noticeable time.
 /// On the WAN it therefore leaves its channel for a stream of its own if the peer permits one
 /// ([`channel::long_reply`]). The stream of any long reply is reset if the caller cancels.
 pub(super) const SHORT_REPLY_LEN_MAX: usize = 16 << 10;
 
-/// Longest reason of a rejection.
+/// The message of a rejection is truncated to this many bytes before it is sent.
 const MESSAGE_LEN_MAX: usize = 4 << 10;
 
 /// The first bytes of a stream.
@@ -121,7 +124,8 @@ async fn refuse(shared: &EndpointState, send: &mut SendStream, error: ReadReques
     }
 }
 
-/// Reads the header of a request or the hello of a channel.
+/// Reads until the header of a request or the hello of a channel is complete, and returns all bytes
+/// read so far. Fails if the stream ends earlier, or after `LinkTimeouts::header`.
 async fn read_start(
     shared: &EndpointState,
     receive: &mut RecvStream,
@@ -173,7 +177,8 @@ async fn read_body(
     Ok((body.finish(), large))
 }
 
-/// Reads the next chunk. Returns whether the stream has ended.
+/// Appends the next chunk to `body`. Returns whether the stream has ended. Fails with `Gone` if the
+/// stream breaks or nothing arrives by `until`.
 async fn read_more(
     receive: &mut RecvStream,
     body: &mut BodyBuffer,

@@ -41,7 +41,8 @@ pub trait SocketFactory: Send + Sync {
     fn tcp(&self) -> Arc<dyn TcpSockets>;
 }
 
-/// Opens TCP connections with the options that channels need.
+/// Opens and accepts the TCP connections that carry calls in a LAN, with a limited segment size and
+/// a short timeout for acknowledgements.
 pub trait TcpSockets: Send + Sync {
     fn listen(&self, addr: SocketAddr) -> io::Result<Box<dyn TcpListener>>;
 

@@ -1,8 +1,12 @@
 //! State of all peers by address: current connection, attempts, failures and whether to stay
 //! connected.
 //!
-//! It opens no sockets and runs no timers. Calls only need [`PeerTable::live`], which is published
-//! as an immutable map after each change.
+//! The table opens no sockets and runs no timers. Calls only need [`PeerTable::live`], which is
+//! published as an immutable map after each change.
+//!
+//! A connection comes up with the peer's first heartbeat. That carries the peer's instance number,
+//! which is random for each start: two connections with the same number are duplicates, and a new
+//! number means a restart. Draining a connection means closing it when it has no more calls.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -175,7 +179,8 @@ impl PeerTable {
         Some((token, Arc::clone(&entry.retry_signal)))
     }
 
-    /// Sets the heartbeat rate for a peer that should stay connected.
+    /// Sets the heartbeat rate of a peer's current and later connections. Does nothing unless the
+    /// peer should stay connected.
     pub(super) fn set_heartbeat_rate(&mut self, addr: SocketAddr, rate: HeartbeatRate) {
         let Some(entry) = self.entries.get_mut(&addr).filter(|entry| entry.wanted.is_some()) else {
             return;
@@ -201,7 +206,8 @@ impl PeerTable {
         }
     }
 
-    /// Notes a connection attempt of a peer that should stay connected.
+    /// Records when a handshake arrived from `addr`. Does nothing unless that peer should stay
+    /// connected.
     pub(super) fn note_inbound_attempt(&mut self, now: Instant, addr: SocketAddr) {
         if let Some(entry) = self.entries.get_mut(&addr).filter(|entry| entry.wanted.is_some()) {
             entry.inbound_attempt = Some(now);
@@ -227,7 +233,8 @@ impl PeerTable {
         self.entries.get(&addr).is_some_and(|entry| entry.wanted.is_some())
     }
 
-    /// Tells whether a peer has just announced that it stops.
+    /// Tells whether the peer closed its last connection because it is shutting down, less than
+    /// `STOP_TIME_MAX` ago.
     pub(super) fn is_stopping(&self, now: Instant, addr: SocketAddr) -> bool {
         self.entries
             .get(&addr)
@@ -383,9 +390,9 @@ impl PeerTable {
         }
     }
 
-    /// Retries the unreachable peers of a datacenter that should stay connected, when one is
-    /// reachable again. After a partition, the next QUIC packet and the next attempt would be
-    /// seconds away.
+    /// Redials at once the peers in `dc` that should stay connected but are not, unless an attempt
+    /// has just begun. Called when another peer there has connected: after a partition, the next
+    /// QUIC packet and the next attempt would otherwise be seconds away.
     fn retry_now(&mut self, now: Instant, dc: &Datacenter) {
         let is_unreachable = |entry: &&mut PeerEntry| {
             let wanted = entry.wanted.as_ref().and_then(|(_, dc)| dc.as_ref());
@@ -465,8 +472,8 @@ impl PeerTable {
         longest.mul_f64(self.random.random_range(0.0..1.0))
     }
 
-    /// Forgets the unused peer that has been down the longest, if more than [`FAILED_PEERS_MAX`]
-    /// peers have no connection.
+    /// Forgets the peer that has been down the longest, if more than [`FAILED_PEERS_MAX`] peers
+    /// have no connection. Skips peers that should stay connected or are being dialled.
     fn evict_failed(&mut self) {
         let idle = |entry: &PeerEntry| {
             entry.wanted.is_none() && entry.live.is_none() && entry.dialing.is_none()
@@ -518,7 +525,8 @@ impl PeerSnapshot {
 }
 
 impl PeerEntry {
-    /// Returns `None` for a peer that was neither connected nor dialled yet.
+    /// Returns the peer's state for `LinkEndpoint::paths`; `None` if it was neither connected nor
+    /// dialled yet.
     fn path(&self, addr: SocketAddr) -> Option<PeerPath> {
         let (state, rtt, last) = match (&self.live, &self.dialing, &self.down) {
             (Some(up), _, _) => {

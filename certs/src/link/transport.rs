@@ -3,6 +3,10 @@
 //! Both sides are authenticated with TLS 1.3. Session resumption is disabled: a handshake only
 //! takes a millisecond, and a resumed session would keep a chain that was verified before the
 //! authorities changed.
+//!
+//! A link is a connection between two nodes with certificates. On an enrolment connection, an agent
+//! asks for a certificate. A channel is a long-lived stream that carries many short calls; it
+//! starts with a greeting, the hello.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,7 +1,8 @@
-//! Moves the frames of a channel between its stream and its user.
+//! Moves the frames of a channel, a stream that many calls share, between that stream and the code
+//! that makes or answers the calls.
 //!
-//! One task reads and writes: an answer that is ready immediately leaves in the wake-up that brought
-//! its request, and frames that are sent at the same time share a system call.
+//! One task, the driver, reads and writes: an answer that is ready immediately leaves in the
+//! wake-up that brought its request, and frames that are sent at the same time share a system call.
 
 use std::{
     collections::VecDeque,
@@ -35,8 +36,8 @@ const IDLE_BUFFER_LEN_MAX: usize = 4 << 10;
 const WAITING_LEN_MAX: usize = 1 << 20;
 const WAITING_REPLIES_MAX: usize = 64;
 
-/// Maximum number of received copies that wait for the driver. Further copies are dropped, which is
-/// harmless because the originals arrive on the stream.
+/// Maximum number of copies of frames that have arrived in datagrams and wait for the driver.
+/// Further copies are dropped, which is harmless because the originals arrive on the stream.
 const WAITING_COPIES_MAX: usize = 64;
 
 /// Receives the frames of a channel from its [`Driver`]: replies on the calling side, requests and
@@ -84,7 +85,8 @@ impl Outbox {
         self.add(|waiting| put(&mut waiting.frames));
     }
 
-    /// Appends the first part of a reply, and queues the rest if it has several parts.
+    /// Appends the first part of a reply, and queues the rest if it has several parts. An empty
+    /// `status` and `body` tell the caller that its deadline has passed.
     pub(super) fn push_reply(&self, id: u32, status: &[u8], mut body: Bytes) {
         self.add(|waiting| {
             put_part(&mut waiting.frames, id, status, &mut body);
@@ -150,7 +152,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, H: FrameHandler> Driver<S, H> {
         Self { stream, handler, outbox, received: BytesMut::new(), sending: BytesMut::new() }
     }
 
-    /// Reads and handles what has arrived; pending if there is nothing. Returns the number of frames.
+    /// Reads and handles what has arrived; pending if there is nothing. Returns the number of
+    /// complete frames. The end of the stream is an error.
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.received.reserve(READ_LEN);
         let read = poll_read_buf(Pin::new(&mut self.stream), cx, &mut self.received);

@@ -1,4 +1,4 @@
-//! Wire format of a channel.
+//! Wire format of a channel, which is a long-lived stream that carries many short calls.
 //!
 //! ```text
 //! hello:    version u8 = 2 | instance u64 of the sender    first bytes in each direction
@@ -7,10 +7,11 @@
 //! reply:    length u32 | id u32 | more u8 | part of the reply: status u16 | body
 //! ```
 //!
-//! Numbers are big-endian, and the length does not include itself and the ID. A reply is complete when
-//! `more` is 0; if it has no status, the deadline has passed at the peer. An empty part with `more` = 1 says
-//! that the peer is still working on the request; with `more` = 2, that it waits for a transfer that
-//! advances. Versions before 0.4 treat 2 like 1.
+//! `id` identifies a call, and the deadline is the remaining time. Numbers are big-endian, and the
+//! length does not include itself and the ID. A reply is complete when `more` is 0; if it has no
+//! status, the deadline has passed at the peer. An empty part with `more` = 1 says that the peer is
+//! still working on the request; with `more` = 2, that it waits for a transfer that advances.
+//! Versions before 0.4 treat 2 like 1.
 
 use std::time::Duration;
 
@@ -57,8 +58,8 @@ pub(super) enum RequestFrame<'a> {
 pub(super) enum PartKind {
     Last = 0,
     More = 1,
-    /// Like `More`, and the peer waits for a transfer that advances. The caller therefore waits
-    /// beyond its deadline ([`crate::progress`]).
+    /// Like `More`, and a long request or reply for this call is still arriving at the peer. The
+    /// caller therefore waits beyond its deadline ([`crate::progress`]).
     Advancing = 2,
 }
 
@@ -68,7 +69,8 @@ pub(in crate::link) fn encode_hello(instance: u64) -> [u8; HELLO_LEN] {
     hello
 }
 
-/// Returns the instance of the sender; `None` if it does not support channels.
+/// Returns the random number that the sender chose at its start; `None` if the bytes are no hello,
+/// as from a peer that does not support channels.
 pub(super) fn decode_hello(mut hello: &[u8]) -> Option<u64> {
     (hello.try_get_u8().ok()? == VERSION).then(|| hello.try_get_u64().ok()).flatten()
 }
@@ -108,7 +110,8 @@ fn put_header(to: &mut BytesMut, id: u32, len: usize) {
     to.put_u32(id);
 }
 
-/// Returns the ID and the length of the next frame; `None` until it is complete.
+/// Returns the ID of the next frame and its length without the header; `None` until it is complete.
+/// Fails if that length exceeds `FRAME_LEN_MAX`.
 pub(super) fn next_frame(mut received: &[u8]) -> Result<Option<(u32, usize)>, InvalidFrame> {
     if received.len() < FRAME_HEADER_LEN {
         return Ok(None);

@@ -1,4 +1,7 @@
-//! Answers the requests of a channel.
+//! Answers the requests of a channel, which is a long-lived stream that carries many short calls.
+//!
+//! The caller may also send a copy of a request in a datagram, in case the stream is delayed.
+//! Whichever arrives first starts the request.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,7 +37,8 @@ use crate::{
     progress::Progress,
 };
 
-/// After this time, the caller gets an empty part of the reply: the request is still in progress.
+/// If a request has no answer after this time, the caller gets one empty part of the reply, which
+/// shows that this node is alive and still working on the request.
 const PROGRESS_AFTER: Duration = Duration::from_millis(200);
 
 /// How far the ID of a copy may be ahead of the stream, and how many such IDs are remembered. Other
@@ -135,7 +139,8 @@ impl FrameHandler for Requests {
         }
     }
 
-    /// Starts a request that the stream has not brought yet. Each request runs once.
+    /// Starts a request from its copy. Ignores the copy if the request has already started, so that
+    /// it runs once, or if the copy is too far ahead of the stream.
     fn handle_copy(&mut self, id: u32, frame: &[u8]) -> Result<(), InvalidFrame> {
         let RequestFrame::Call(header, body) = frame::decode_request(frame)? else {
             return Err(InvalidFrame);
@@ -148,9 +153,10 @@ impl FrameHandler for Requests {
 }
 
 impl Requests {
-    /// Passes a request to the service. Sends the answer if it is ready at once; otherwise the request
-    /// continues in a task. An error ends the channel: the endpoint is closing, or the request needs a task
-    /// and the peer has too many, or one with this ID. The service has then already begun the request.
+    /// Passes a request to the service. Sends the answer if it is ready at once; otherwise the
+    /// request continues in a task. An error ends the channel: the endpoint is closing, or the
+    /// request needs a task and the peer has too many, or one with this ID. In the last two cases,
+    /// the service has already begun the request.
     fn start(&self, id: u32, header: RequestHeader, body: &[u8]) -> Result<(), InvalidFrame> {
         let RequestHeader { kind, time_left } = header;
         // Without a service, the endpoint is closing.

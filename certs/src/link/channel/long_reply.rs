@@ -1,7 +1,8 @@
-//! On the WAN, a long reply to a call on a channel gets a stream of its own.
+//! On the WAN, a long reply to a call on a channel (a stream that many calls share) gets a stream
+//! of its own.
 //!
-//! QUIC accepts megabytes for a stream at once, and cannot take them back. On a thin line, later replies on the
-//! channel would wait for all of them, even if the caller has cancelled.
+//! QUIC accepts megabytes for a stream at once, and cannot take them back. On a slow line, later
+//! replies on the channel would wait for all of them, even if the caller has cancelled.
 //!
 //! ```text
 //! unidirectional stream:  stream u64 of the channel | id u32 of the call | status u16 | body ... FIN
@@ -28,9 +29,9 @@ use crate::{
     progress::EXTENSION_MAX,
 };
 
-/// Starts to send the successful reply to the call `id` of `channel` on a stream of its own. Returns
-/// false if the reply is short, or if the peer permits no further stream. The caller must then send the
-/// reply on the channel.
+/// Starts to send the successful reply to the call `id` of `channel` on a stream of its own.
+/// Returns false if the body has at most 16 KiB, or if the peer permits no further stream (in a LAN
+/// it permits none). The caller must then send the reply on the channel.
 pub(super) fn send(
     connection: &Arc<LinkConnection>,
     channel: StreamId,

@@ -1,7 +1,10 @@
-//! TLS over TCP for the channels of a LAN. The TCP port has the same number as the UDP port of the link.
+//! TLS over TCP for the channels of a LAN. A channel is a long-lived stream that carries many short
+//! calls. It belongs to a link, which is the QUIC connection to the same peer. The TCP port has the
+//! same number as the UDP port of the link.
 //!
-//! Both sides verify certificates as for links. The first message names the link that the channel belongs
-//! to. If the port is blocked or used by another program, the link carries the channels.
+//! Both sides verify certificates as for links. The first message, the hello, names the link by the
+//! random instance number that its sender chose at its start. If the port is blocked or used by
+//! another program, the link carries the channels.
 
 use std::{
     future::poll_fn,
@@ -55,8 +58,9 @@ pub(in crate::link) fn listen(
         .ok()
 }
 
-/// Opens a TLS connection to the peer of a link and exchanges the hellos. Returns `None` if that fails,
-/// or if the peer is not a server in a LAN with a real address. The channels then use QUIC.
+/// Opens a TLS connection to the peer of a link and exchanges the hellos. Returns `None` if that
+/// fails, or if the peer is not a server in a LAN, or has the virtual address of a peer behind a
+/// gateway. The channels then use QUIC.
 pub(super) async fn connect(
     shared: &EndpointState,
     link: &LinkConnection,
@@ -148,7 +152,7 @@ pub(in crate::link) async fn accept(shared: &Arc<EndpointState>, listener: Box<d
 }
 
 /// Completes the TLS handshake and reads the peer's hello. Returns the stream, and the link that
-/// has the same identity and instance number.
+/// has the same identity and instance number. Fails if there is no such link.
 async fn greeted(
     shared: &EndpointState,
     acceptor: &TlsAcceptor,

@@ -89,7 +89,8 @@ impl Drop for HandshakeGuard {
 }
 
 impl EndpointState {
-    /// Counts a handshake over TCP; `None` if there are too many handshakes or connections.
+    /// Admits an incoming TLS handshake over TCP, and counts it until the guard is dropped; `None`
+    /// if there are too many handshakes or connections.
     pub(in crate::link) fn begin_handshake(
         self: &Arc<Self>,
         from: IpAddr,
@@ -153,7 +154,8 @@ impl EndpointState {
         self.config.profile == NetworkProfile::Lan && !self.table.lock().has_dialled(addr)
     }
 
-    /// Returns `None` if no turn became free in time, and the handshake must be refused.
+    /// Waits until a handshake from `addr` may run; returns at once if it need not queue. `None` if
+    /// no turn became free in time, and the handshake must be refused.
     async fn wait_for_turn(&self, addr: SocketAddr) -> Option<HandshakeTurn<'_>> {
         if self.must_wait(addr) {
             return self.handshake_queue.wait().await;

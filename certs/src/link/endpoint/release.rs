@@ -23,13 +23,15 @@ const RELEASE_INTERVAL: Duration = Duration::from_millis(2);
 /// `docker stop`. Above 2,500 agents, the interval shrinks: 10,000 are released 0.5 ms apart.
 const RELEASE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// How long a peer may refuse connections after it has announced that it stops: the release, a transfer of the leadership,
-/// and the shutdown.
+/// How long a peer may refuse connections after it has announced that it stops: the time to release
+/// its agents, transfer the leadership and shut down. A refusal within this time is reported as "it
+/// is stopping".
 pub(in crate::link) const STOP_TIME_MAX: Duration = Duration::from_secs(8);
 
 impl LinkEndpoint {
-    /// Closes the connections of client agents gradually until few are left. In a LAN, also refuses
-    /// new connections from now on, except from addresses that this node dials itself.
+    /// Closes the connections of client agents gradually until 100 are left, and returns after
+    /// that, within about 5 s. In a LAN, also refuses new connections from now on, except from
+    /// addresses that this node dials itself.
     pub async fn release_clients(&self) {
         self.0.is_stopping.store(true, Relaxed);
         let connections = self.0.live_connections.load_full();

@@ -1,7 +1,8 @@
 //! Tracks which of the last pings were received, to calculate the recent packet loss.
 //!
-//! A bit for each of the last [`LEN`] sequence numbers tells whether the ping was received. Pings
-//! after the newest received one don't count, because they may still be in transit.
+//! A window tracks one direction: this node's pings, or the peer's. A bit for each of the last
+//! [`LEN`] sequence numbers tells whether the ping was received. Pings after the newest received
+//! one don't count, because they may still be in transit.
 
 /// Number of tracked pings: a minute at the normal rate, 20 s at the fast rate.
 pub(super) const LEN: u32 = u64::BITS;
@@ -25,7 +26,7 @@ pub(super) struct LossWindow {
 
 impl LossWindow {
     /// Notes a received ping. Sequence numbers start at 1. Returns `false` for a duplicate of one
-    /// of the last 64 pings; older duplicates are not recognised.
+    /// of the last 64 pings; older duplicates are not recognised, and give `true` like a new ping.
     pub(super) fn receive(&mut self, number: u64) -> bool {
         if number > self.newest {
             let ahead = u32::try_from(number - self.newest).unwrap_or(LEN);

@@ -23,6 +23,10 @@
 //! heal because members keep contacting failed ones. Malformed messages are counted and ignored.
 //! The engine reads no clock and uses only its seed for random choices, so equal inputs give equal
 //! outputs.
+//!
+//! A record is a member's profile with a version, its stamp. A boot number grows each time a node
+//! starts or rejoins. A pull is an exchange of member lists with a server. A LAN pool is large if
+//! it has more than 16 members.
 
 mod admission;
 mod broadcast_queue;
@@ -90,15 +94,15 @@ use crate::{
 /// Input of a gossip engine.
 #[derive(Debug, Clone)]
 pub enum GossipInput {
-    /// The driver is ready to send. Must be passed once, before all other inputs except the known
-    /// removals.
+    /// The driver is ready to send. Must be passed once, before all other inputs except
+    /// `KnownRemovals`.
     Start,
     /// A packet was received.
     Packet { from: SocketAddr, data: Bytes },
     /// A scheduled timer has fired.
     Timer(GossipTimer),
-    /// Join the pool through these addresses. They are contacted every second until they respond,
-    /// or for a limited number of times if another member responds.
+    /// Join the pool through these addresses. Each is contacted every second until it responds.
+    /// Once this node knows another live member, it gives up on the rest after about ten attempts.
     Join(Vec<SocketAddr>),
     /// Servers of the datacenter that are known from another LAN segment. This node asks them for
     /// admission, unless they are already members of its own segment.
@@ -114,7 +118,7 @@ pub enum GossipInput {
     ForceLeave {
         /// Name in the pool: node name (LAN) or `node.dc` (WAN).
         name: String,
-        /// Whether to remove the member completely.
+        /// Whether to drop the member from the member lists instead of listing it as left.
         prune: bool,
     },
     /// Remove a datacenter from the federation, or lift its removal (WAN).
@@ -122,10 +126,10 @@ pub enum GossipInput {
     /// Removals that were known before this node started (WAN).
     KnownRemovals(Vec<DatacenterRemoval>),
     /// This node's profile has changed. Name, ID, datacenter, segment and address must stay the
-    /// same.
+    /// same; otherwise the input is ignored.
     Update(MemberProfile),
     /// The connection to this address closed or could not be opened. A member there is suspected at
-    /// once; a server there is called after the others for admission.
+    /// once. If this node seeks admission from a server there, it tries the other servers first.
     PathDown(SocketAddr),
     /// A connection to this address was opened. A failed member there is contacted at once. In a
     /// large LAN pool, this node pulls the state of the member there instead.
@@ -209,9 +213,11 @@ enum TimerCause {
         /// The incarnation that was suspected. The member refutes with a higher one.
         incarnation: u16,
     },
-    /// Continues a suspicion that needs confirmations.
+    /// In a large LAN pool: ends a suspicion that is refuted or has expired, or else asks the
+    /// suspect and other members again.
     SuspicionCheck(SwimIdentity),
-    /// The time has passed in which a member that others suspect could answer this node.
+    /// This node has probed the suspect at this address for other members, and the time to answer
+    /// is over. Without an answer, this node confirms their suspicion, unless it is slow itself.
     VerificationTimeout(SocketAddr),
     /// Asks a member again that another node has marked as failed, or accepts that verdict.
     VerdictCheck(SwimIdentity),
@@ -312,7 +318,8 @@ impl GossipEngine {
     }
 
     /// Handles an input and appends the resulting actions to `out`. `now` is the time since any
-    /// fixed moment and must never decrease.
+    /// fixed moment and must never decrease. After `Leave`, all inputs are ignored except the timer
+    /// that repeats the announcement.
     pub fn handle(&mut self, now: Duration, input: GossipInput, out: &mut Vec<GossipOutput>) {
         self.now = now;
         match (self.phase, input) {
@@ -342,7 +349,8 @@ impl GossipEngine {
         self.advance_queue(out);
     }
 
-    /// Returns all known members by name, including this node and failed and left ones.
+    /// Returns the known members sorted by name, including this node and failed and left members,
+    /// but not pruned ones.
     pub fn members(&self) -> impl Iterator<Item = &PoolMember> {
         self.member_list.members()
     }
@@ -442,8 +450,8 @@ impl GossipEngine {
         self.queue_record(&key, out);
     }
 
-    /// Queues a member's record for gossip. While this node waits for the member list, it only
-    /// queues its own record.
+    /// Queues a member's record for gossip. While this node is admitted but still waits for a
+    /// server's member list, it only queues its own record.
     fn queue_record(&mut self, key: &str, out: &mut Vec<GossipOutput>) {
         // A node that waits for the member list knows little more than the servers, so they would
         // receive all of its gossip. It only spreads its own record.
@@ -527,7 +535,8 @@ impl GossipEngine {
         }
     }
 
-    /// Sends a packet with a SWIM message, which may be empty, and as many queued records as fit.
+    /// Sends a packet with a SWIM message, which may be empty, and as many queued records as fit. A
+    /// `Hello` starts with this node's own record. Sends nothing to this node's own address.
     fn send(&mut self, to: SocketAddr, kind: PacketKind, swim: &[u8], out: &mut Vec<GossipOutput>) {
         if to == self.swim.me().addr {
             return;

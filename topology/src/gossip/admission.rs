@@ -36,8 +36,8 @@ use crate::{
 /// without a record of how long they have been rejected.
 const REJECTIONS_MAX: usize = 256;
 
-/// Time after a node's last attempt from which its rejection is forgotten when another process is
-/// rejected; much longer than the interval between attempts.
+/// How long a rejection is remembered at least after the node's last attempt; much longer than the
+/// interval between attempts. Expired rejections are only dropped when a new process is rejected.
 const REJECTION_TTL: Duration = Duration::from_secs(600);
 
 /// How long a node must have been rejected to count as a copy of a failed server with its node ID.
@@ -81,7 +81,7 @@ pub enum JoinRejection {
     AddressTaken { node: NodeName, addr: SocketAddr },
     #[error("its certificate is for {holder}: issue one for this node")]
     OtherCertificate { holder: String },
-    /// A server rejected this node.
+    /// A server rejected this node. Contains the reason that the server sent.
     #[error("{0}")]
     ByServer(String),
     #[error("it belongs to another datacenter")]
@@ -103,7 +103,8 @@ pub enum JoinRejection {
 }
 
 impl JoinRejection {
-    /// Returns the reason why `node` can't be a member while `holder` is one.
+    /// Returns the reason why `node` can't be a member while `holder` is one. The caller must have
+    /// checked that the two have the same name or node ID.
     pub(super) fn duplicate(holder: &MemberProfile, node: &MemberProfile) -> Self {
         if !holder.name.as_str().eq_ignore_ascii_case(node.name.as_str()) {
             Self::IdTaken { node: holder.name.clone(), holder: holder.addr }

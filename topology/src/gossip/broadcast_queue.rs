@@ -1,9 +1,10 @@
-//! Queue of profiles to send to other members, newest first.
+//! Queue of the members whose records (versioned profiles) this node spreads by gossip, newest
+//! first. It holds only names, so each transmission carries the member's current record.
 
 use std::collections::VecDeque;
 
-/// Maximum length of the queue. When many nodes join at once, the others get the remaining profiles
-/// by requests and pulls.
+/// Maximum length of the queue. When more nodes join at once, members get the records that were
+/// dropped here by asking for them, or with a server's member list.
 const QUEUE_MAX: usize = 128;
 
 /// Names of members with the number of remaining transmissions.
@@ -13,8 +14,8 @@ pub(crate) struct BroadcastQueue {
 }
 
 impl BroadcastQueue {
-    /// Queues a member's record for `copies` transmissions, in front of all others. If the queue is
-    /// full, the last name is dropped.
+    /// Queues a member's record for `copies` transmissions, in front of all others. This replaces
+    /// an earlier entry for the member. If the queue is full, the last name is dropped.
     pub(crate) fn add(&mut self, key: &str, copies: usize) {
         self.queue.retain(|(queued, _)| queued != key);
         self.queue.push_front((key.to_owned(), copies));
@@ -26,7 +27,8 @@ impl BroadcastQueue {
     }
 
     /// Offers each name at most once, until `take` declines one. An accepted name counts as one
-    /// transmission, and moves to the back of the queue if it has more.
+    /// transmission, and moves to the back of the queue, or leaves the queue after its last
+    /// transmission.
     pub(crate) fn offer(&mut self, mut take: impl FnMut(&str) -> bool) {
         let mut sent = Vec::new();
         while let Some((key, copies)) = self.queue.pop_front() {

@@ -16,9 +16,9 @@ use super::{GossipEngine, GossipEvent, GossipOutput, member_list::DroppedMember}
 use crate::member::MemberProfile;
 
 /// How long a datacenter name stays reserved after its last server was marked as failed or left. A
-/// server that is wrongly marked as failed learns this from a notice of its accuser, or when it is
-/// contacted. Each member contacts a few failed members every five seconds, and the name is
-/// reserved for two such intervals.
+/// server that is wrongly marked as failed learns this from the node that marked it, or when it is
+/// contacted, and then rejoins. Each member contacts a few failed members every five seconds, and
+/// the name is reserved for two such intervals.
 pub(crate) const NAME_HOLD_DURATION: Duration = Duration::from_secs(10);
 
 /// A server that is rejected because another cluster uses its datacenter name.
@@ -48,12 +48,13 @@ impl fmt::Display for ClusterConflict {
 }
 
 impl GossipEngine {
-    /// Returns the servers that are rejected for their cluster, by address.
+    /// Returns the servers that are rejected for their cluster, sorted by address.
     pub fn cluster_conflicts(&self) -> impl Iterator<Item = &ClusterConflict> {
         self.member_list.cluster_conflicts()
     }
 
-    /// Removes conflicts that are resolved: the name is free, or the server has disappeared.
+    /// Removes and reports the conflicts that are resolved: the datacenter name is free, or the
+    /// rejected server has not responded for `NAME_HOLD_DURATION`.
     pub(super) fn review_cluster_conflicts(&mut self, out: &mut Vec<GossipOutput>) {
         let dropped = self.member_list.review_cluster_conflicts(self.now);
         out.extend(
@@ -64,7 +65,7 @@ impl GossipEngine {
     }
 
     /// Reports members that were dropped from the list as reaped, unless users have never seen
-    /// them.
+    /// them. Also adapts SWIM to the smaller pool.
     pub(super) fn report_dropped(
         &mut self,
         dropped: Vec<DroppedMember>,

@@ -102,7 +102,9 @@ impl GossipEngine {
     }
 
     /// Returns the request to a server that admits this node or renews its admission
-    /// ([`GossipEngine::admit`]).
+    /// ([`GossipEngine::admit`]): the size and digest of this node's list, and all its records.
+    /// Above 64 members, the request has only this node's record and those that the server's last
+    /// answer lacked.
     pub fn admission_request(&self) -> Bytes {
         let list = &self.member_list;
         let summary = self.summarize();
@@ -117,7 +119,8 @@ impl GossipEngine {
 
     /// Returns the answer to an admission request, after its records were merged. `theirs` is the
     /// summary in the request; `None` for a version before 0.3. `node` is the sender, if it is
-    /// known.
+    /// known. The answer is the plain full state if `theirs` is `None`, or if neither list has more
+    /// than 64 members.
     pub(super) fn answer_comparison(
         &mut self,
         theirs: Option<ListSummary>,
@@ -149,7 +152,8 @@ impl GossipEngine {
     }
 
     /// Merges the answer of a server. If the server has deferred its list, plans the next request.
-    /// If the server lacks records, sends them in one follow-up request.
+    /// If the server lacks records, sends them in one follow-up request. Fails, and merges nothing,
+    /// if the deflated list is malformed.
     pub(super) fn merge_answer(
         &mut self,
         mut answer: DecodedState,
@@ -186,7 +190,8 @@ impl GossipEngine {
         Ok(())
     }
 
-    /// Returns how often a member may ask for a list that it needs.
+    /// Returns the interval at which this node asks again for a list that it needs: 5 ms per member
+    /// of the pool, but at least 1 s.
     pub(super) fn list_retry_interval(&self) -> Duration {
         RETRY_SPACING.mul_f64(self.size() as f64).max(RETRY_MIN)
     }

@@ -4,6 +4,9 @@
 //! and cost little, so members gossip often. Between datacenters, packets take up to 300 ms and
 //! some are lost, so suspicion takes longer. There, failures are detected faster by the connections
 //! themselves ([`super::GossipInput::PathDown`]).
+//!
+//! A LAN pool is large if it has more than 16 members. A pull exchanges member lists with a server.
+//! A verdict is another node's claim that a member has failed, which this node may check first.
 
 use std::{
     num::{NonZeroU8, NonZeroUsize},
@@ -46,7 +49,8 @@ pub enum PoolScope {
 }
 
 impl PoolScope {
-    /// Returns the name of a member in this pool.
+    /// Returns the name of a member in this pool: the node name in lower case (LAN), or `node.dc`
+    /// (WAN).
     pub fn key(self, profile: &MemberProfile) -> String {
         match self {
             // The catalog and DNS ignore case.
@@ -148,9 +152,9 @@ impl GossipConfig {
 
     /// Returns the parameters of the WAN pool.
     ///
-    /// Failures are usually detected by monitored connections; probes only cover the others. They
-    /// are rare and allow for opening a connection at 300 ms round-trip time and 2 % packet loss,
-    /// also through a helper.
+    /// Failures are usually detected by monitored connections; probes only cover the others. Probes
+    /// are rare. Their timeouts are long enough for opening a connection at 300 ms round-trip time
+    /// and 2 % packet loss, also through a helper.
     pub fn wan() -> Self {
         Self {
             scope: PoolScope::Wan,
@@ -159,7 +163,7 @@ impl GossipConfig {
             probe_period: Duration::from_secs(5),
             probe_rtt: Duration::from_secs(2),
             suspicion_timeout: Duration::from_secs(8),
-            // Ten gossip intervals plus one round trip for an indirect refutation.
+            // Ten gossip intervals, so that a refutation can arrive through other members.
             path_suspicion_timeout: Duration::from_secs(5),
             gossip_interval: Duration::from_millis(500),
             gossip_fanout: non_zero(4),

@@ -18,7 +18,8 @@ use crate::{member::MemberStatus, name::Datacenter};
 const REMOVAL_SYNC_FANOUT: usize = 12;
 
 impl GossipEngine {
-    /// Returns the known removals by datacenter, including lifted ones.
+    /// Returns the latest known removal of each datacenter, including lifted removals, which no
+    /// longer apply.
     pub fn removals(&self) -> impl Iterator<Item = &DatacenterRemoval> {
         self.member_list.removals()
     }

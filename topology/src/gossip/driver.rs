@@ -62,7 +62,8 @@ impl Driver {
     }
 
     /// Decides whether a node becomes a member, see [`GossipEngine::admit`]. `members` are those of
-    /// all LAN segments of this server. Returns the response for the node.
+    /// all LAN segments of this server. Returns the response for the node, which is `Ok` for a
+    /// rejection too; `NotJoined` if this server can't admit nodes yet.
     pub fn admit(
         &mut self,
         now: Duration,
@@ -77,7 +78,8 @@ impl Driver {
         (answer, actions)
     }
 
-    /// Returns when to call [`Driver::expire`].
+    /// Returns when to call [`Driver::expire`], on the clock of `now`; `None` if no timer is
+    /// pending.
     pub fn next_timer(&self) -> Option<Duration> {
         self.timers.next()
     }

@@ -1,4 +1,4 @@
-//! Spreads events in the LAN pool, so that each live member gets each event once.
+//! Spreads user events in the LAN pool, so that each live member gets each event once.
 //!
 //! ```text
 //! push      A member sends a new event to three random members at once, and again every 100 ms.
@@ -58,7 +58,8 @@ const COMPARE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::
 /// How long members compare and accept an event: longer than usual partitions.
 const RECENT_TIME: Duration = Duration::from_secs(180);
 
-/// Maximum number of recent events. They need up to 1.3 MB.
+/// Maximum number of recent events that a member keeps to send to others; they need up to 1.3 MB. A
+/// further event evicts the one that was added first.
 const RECENT_MAX: usize = 1024;
 
 /// Maximum number of events that wait for their first round. Beyond it, [`EventGossip::fire`]
@@ -83,7 +84,7 @@ const PAUSE_DRAIN_TIME: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoolEvent {
     pub id: Uuid,
-    /// Lamport time.
+    /// Lamport time: higher than that of all events that the firing member knew in its pool.
     pub ltime: u64,
     /// At most [`DATA_LEN_MAX`] bytes.
     pub data: Bytes,
@@ -156,10 +157,10 @@ impl SeenIds {
 pub struct EventGossip {
     me: SocketAddr,
     rng: SmallRng,
-    /// Lamport time.
+    /// Lamport time: the highest that this member has seen. An event that it fires adds one.
     clock: u64,
     seen: SeenIds,
-    /// Oldest first.
+    /// The events that this member still sends and compares, in the order in which it added them.
     recent: VecDeque<RecentEvent>,
     /// When the next push round is due; `None` if all recent events have had their rounds.
     next_push: Option<Duration>,
@@ -200,6 +201,8 @@ impl EventGossip {
     }
 
     /// Notes that the process is running. Call this about once per second, before reading packets.
+    /// A gap of 2 s or more counts as a pause, and is added to the age of the events that are read
+    /// in the next second.
     pub fn note_running(&mut self, now: Duration) {
         let gap = now.saturating_sub(self.last_run);
         if gap >= PAUSE_MIN {
@@ -242,7 +245,8 @@ impl EventGossip {
         is_new
     }
 
-    /// Returns the highest possible age of a recent event.
+    /// Returns the highest possible age of a recent event; `None` if this member no longer keeps
+    /// the event, or never had it.
     pub fn age(&self, now: Duration, id: Uuid) -> Option<Duration> {
         let event = self.recent.iter().rev().find(|recent| recent.event.id == id)?;
         Some(now.saturating_sub(event.born))
@@ -295,7 +299,7 @@ impl EventGossip {
         outcome
     }
 
-    /// Returns when to call [`EventGossip::send_due`].
+    /// Returns when to call [`EventGossip::send_due`]; `None` if there are no recent events.
     pub fn next_timer(&self) -> Option<Duration> {
         self.next_push.into_iter().chain(self.next_comparison).min()
     }
@@ -341,7 +345,8 @@ impl EventGossip {
         self.next_comparison = Some(self.next_comparison.map_or(soon, |at| at.min(soon)));
     }
 
-    /// Sends events that had fewer rounds than necessary, new ones first.
+    /// Runs one push round: sends the events that need more rounds, those with the fewest rounds
+    /// first. Events that do not fit into `PACKETS_MAX` packets wait for a later round.
     fn push(&mut self, now: Duration, peers: &[SocketAddr], out: &mut Vec<(SocketAddr, Bytes)>) {
         let rounds_max = rounds(peers.len() + 1);
         let mut due: Vec<&RecentEvent> =

@@ -9,17 +9,20 @@ use serde::{Deserialize, Serialize};
 /// than this, because the first boot number of a process is its start time in milliseconds.
 const RENEWALS_MAX: u64 = 100;
 
-/// Tells whether two boot numbers for an address belong to the same process.
+/// Tells whether two boot numbers for an address count as the same process: they differ by at most
+/// `RENEWALS_MAX`, so rejoins can explain the difference.
 pub(crate) fn is_same_process(one: u64, other: u64) -> bool {
     one.abs_diff(other) <= RENEWALS_MAX
 }
 
-/// Address and boot number of a member; the higher boot number wins.
+/// Address and boot number of a member. Of two identities with the same address, the one with the
+/// higher boot number replaces the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct SwimIdentity {
     pub(crate) addr: SocketAddr,
     /// Increases with every start, and by one when the member rejoins after being marked as failed
-    /// or rejected. To refute a record with a higher boot number, the member takes the next one.
+    /// or rejected. To refute a record about itself that has a higher boot number, the member takes
+    /// that number plus one.
     pub(crate) boot: u64,
 }
 

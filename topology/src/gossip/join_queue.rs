@@ -1,7 +1,8 @@
 //! Admits thousands of nodes that start at the same time a few at a time.
 //!
-//! Each one costs the servers a handshake and several writes. All at once would time out before they
-//! are done, and try again.
+//! Each one costs the servers a handshake and several writes. If all joined at once, they would
+//! time out before they are done, and try again. So a server gives only a few clients a turn: the
+//! permission to call it for admission now.
 //!
 //! ```text
 //! client                          server
@@ -40,7 +41,8 @@ const TURN_TIME: Duration = Duration::from_secs(2);
 /// announces: 1 + 1,000 / 200 = 6 s if 1,000 clients wait.
 const EXPECTED_PER_SECOND: usize = 200;
 
-/// How long after its turn a node expects to be admitted.
+/// How long after the start of its turn a node expects to be admitted. For this long, it still
+/// counts as queued, and a turn that it was given makes it ignore further `Wait` packets.
 const ADMISSION_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -74,8 +76,8 @@ impl GossipEngine {
         !self.join_queue.waiting.is_empty()
     }
 
-    /// Gives a joining client a turn if one is free. Otherwise queues it and tells it how long to
-    /// wait. Does nothing unless this node is a server.
+    /// Gives a joining client a turn if one is free, without sending a packet. Otherwise queues it
+    /// and tells it how long to wait. Does nothing unless this node is a server.
     pub(super) fn enqueue(&mut self, client: SwimIdentity, out: &mut Vec<GossipOutput>) {
         if self.member_list.me().member.profile.role != NodeRole::Server {
             return;
@@ -140,9 +142,9 @@ impl GossipEngine {
         self.call_contacts(out);
     }
 
-    /// Ends an announced wait that has passed without a turn. If this node is still alone, drops
-    /// the contacts, so that it sends `Hello` again. The servers remember its place in their
-    /// queues.
+    /// Ends an announced wait that has passed without a turn. If this node is still alone, forgets
+    /// the servers that it was going to call, so that it sends `Hello` again. The servers remember
+    /// its place in their queues.
     pub(super) fn end_expired_wait(&mut self) {
         let expired = self.join_queue.waits_until.take_if(|until| self.now >= *until);
         if expired.is_some() && self.swim.is_alone() {

@@ -40,7 +40,8 @@ const CONTACTS_MAX: usize = 12;
 const CALLS_MAX: u8 = 3;
 
 /// Delay after a call, by the number of calls to that contact. It starts short, because a server
-/// that is starting responds soon. A queued node always uses the longest delay.
+/// that is starting responds soon. A node that a busy server has asked to wait always uses the
+/// longest delay.
 const CALL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
 
 /// Delay after a rejection: short, so that the node joins soon after the cause is fixed.
@@ -83,8 +84,8 @@ pub(super) struct ServerContact {
 }
 
 impl GossipEngine {
-    /// Tells whether a packet was sent by a member. A packet without a SWIM message is attributed
-    /// by its source address.
+    /// Tells whether a packet was sent by a member. For a packet without a SWIM message, the source
+    /// address must be that of another member that has not failed or left.
     pub(super) fn is_from_member(&self, from: SocketAddr, packet: &GossipPacket<'_>) -> bool {
         match swim::sender(packet.swim) {
             Some(sender) => self.member_list.is_member(sender),
@@ -92,7 +93,8 @@ impl GossipEngine {
         }
     }
 
-    /// Handles a packet from a non-member.
+    /// Handles a packet from a non-member without adding the sender to the members. On a server, a
+    /// client's `Hello` also enters the client in the queue for admission.
     pub(super) fn handle_non_member(
         &mut self,
         from: SocketAddr,
@@ -144,8 +146,9 @@ impl GossipEngine {
         }
     }
 
-    /// Handles a `Welcome` from a non-member, if `reached` is an address to join through or a known
-    /// address, such as that of a failed member.
+    /// Adds the servers in a non-member's `Welcome` to the contacts, and calls one if a call is
+    /// due. `reached` is the address to which the `Hello` was sent. The packet is ignored unless
+    /// that is an address to join through or a known address, such as that of a failed member.
     fn handle_welcome(
         &mut self,
         reached: SocketAddr,

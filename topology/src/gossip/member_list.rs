@@ -1,7 +1,8 @@
 //! The member list: records written by members, combined with the state of SWIM.
 //!
 //! A [`MemberRecord`] contains the name and address of a member. [`PeerLiveness`] tells whether an
-//! address responds. The status of a member depends on both:
+//! address responds. The status of a member depends on both; the columns are the leave state in its
+//! record:
 //!
 //! ```text
 //!               stays        forced, pruned   left
@@ -11,7 +12,8 @@
 //! ```
 //!
 //! A name belongs to the first node that used it, until that node stops responding or another node
-//! starts at its address. An address belongs to the node with the highest boot number.
+//! starts at its address. An address belongs to the node with the highest boot number, which grows
+//! each time a node starts or rejoins. A record's stamp is its version; the higher one is newer.
 
 mod cluster_conflicts;
 mod duplicates;
@@ -112,7 +114,8 @@ impl MemberEntry {
         self.stamp = record.stamp;
     }
 
-    /// Returns the event for changes that were not reported yet.
+    /// Returns the event for changes that were not reported yet, and marks them as reported; `None`
+    /// if there are none.
     fn take_event(&mut self) -> Option<GossipEvent> {
         let status = self.member.status;
         if status == MemberStatus::Left && self.stamp.leave_state == LeaveState::Pruned {
@@ -237,7 +240,7 @@ impl MemberList {
         self.entries.get(key)
     }
 
-    /// Returns all entries by name, including those that are not visible.
+    /// Returns all entries sorted by name, including pruned members, which users do not see.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&String, &MemberEntry)> {
         self.entries.iter()
     }
@@ -251,7 +254,8 @@ impl MemberList {
         self.entries.get(self.owners.get(&addr)?)
     }
 
-    /// Returns the servers by name, whatever their status is.
+    /// Returns the servers sorted by name, whatever their status is. Includes this node if it is a
+    /// server.
     pub(crate) fn servers(&self) -> impl Iterator<Item = &MemberEntry> {
         let entries = self.servers.iter().filter_map(|key| self.entries.get(key));
         entries.filter(|entry| entry.member.profile.role == NodeRole::Server)
@@ -262,7 +266,8 @@ impl MemberList {
         self.servers().filter(|entry| entry.is_live_server() && !std::ptr::eq(*entry, self.me()))
     }
 
-    /// Returns the visible members by name.
+    /// Returns the members that users see, sorted by name: this node, and failed and left members
+    /// too, but no pruned ones.
     pub(crate) fn members(&self) -> impl Iterator<Item = &PoolMember> {
         self.entries.values().filter(|entry| entry.is_reported()).map(|entry| &entry.member)
     }
@@ -338,8 +343,9 @@ impl MemberList {
         owner
     }
 
-    /// Merges a record, unless it is old or its member is rejected. Call
-    /// [`MemberList::remove_superseded`] first.
+    /// Merges a record, unless it is old, is about this node, or its node is rejected or conflicts
+    /// with a known member. Does not update any status. Call [`MemberList::remove_superseded`]
+    /// first.
     pub(crate) fn accept(&mut self, record: &MemberRecord, now: Duration) -> RecordOutcome {
         if let Some(rejection) = self.rejection(record) {
             return RecordOutcome::Rejected(rejection);
@@ -367,7 +373,8 @@ impl MemberList {
         })
     }
 
-    /// Compares a record with the known one of the same node; `None` if it should be merged.
+    /// Returns why a record must not replace the `known` member, which has the same name and node
+    /// ID; `None` if the record should be merged.
     fn compare_same_node(
         &self,
         key: &str,
@@ -393,8 +400,8 @@ impl MemberList {
         Some(RecordOutcome::Own)
     }
 
-    /// Compares a record with the known one of another node with the same name; `None` if it should
-    /// be merged.
+    /// Returns why a record must not replace the `known` member, which has the same name but
+    /// another node ID; `None` if the record's node takes over the name.
     fn resolve_name_conflict(
         &self,
         known: &MemberEntry,

@@ -1,13 +1,14 @@
 //! Format of gossip packets: a header, a SWIM message and member records.
 //!
 //! ```text
-//! version 1 | pool 4 | kind 1..20 | length 2 | SWIM message | (length 2 | record)*
+//! version 1 | pool 4 | kind 1..21 | length 2 | SWIM message | (length 2 | record)*
 //! ```
 //!
-//! `pool` is a hash of the pool name. It identifies packets of other pools: of another LAN segment,
-//! or of another datacenter that was joined by mistake. Records have a length, so that a record that can't be
-//! decoded does not affect the others. Integers are big-endian; kind, SWIM message and records are
-//! encoded with postcard. Invalid packets give a [`MalformedMessage`] error.
+//! The numbers are sizes in bytes. `pool` is a hash of the pool name. It identifies packets of
+//! other pools: of another LAN segment, or of another datacenter that was joined by mistake.
+//! Records have a length, so that a record that can't be decoded does not affect the others.
+//! Integers are big-endian; kind, SWIM message and records are encoded with postcard. Invalid
+//! packets give a [`MalformedMessage`] error.
 
 use std::net::SocketAddr;
 
@@ -25,7 +26,8 @@ const VERSION: u8 = 1;
 /// and port, and the length of the SWIM message.
 pub(crate) const HEADER_LEN_MAX: usize = 1 + 4 + 22 + 2;
 
-/// Maximum number of records in a packet; a full packet has about a dozen.
+/// Maximum number of records in a packet; one with more is malformed. A packet of the usual length
+/// is full long before, at about a dozen.
 const RECORDS_MAX: usize = 64;
 
 /// A packet or state that can't be decoded.
@@ -37,13 +39,15 @@ pub(crate) struct MalformedMessage;
 pub(crate) enum PacketKind {
     Plain,
     /// Request to join or to reconnect to a failed member, with the address that was contacted. The
-    /// response contains profiles of the member and the servers.
+    /// response contains the records of the receiver and of the live servers.
     Hello(SocketAddr),
-    /// Response to `Hello` with the contacted address.
+    /// Response to `Hello`. It repeats the address from the `Hello`, so that the joining node knows
+    /// which address has responded.
     Welcome(SocketAddr),
     /// Request for the record of the receiver. The answer also shows that the receiver is alive.
     Who,
-    /// Request to probe a suspected member.
+    /// Request to probe the suspected member at this address, and to answer `Silent` if the member
+    /// does not respond.
     Verify(SocketAddr),
     /// Response to `Verify`: the suspected member at this address did not answer.
     Silent(SocketAddr),
@@ -129,7 +133,8 @@ impl PacketBuilder {
         Self { bytes, len_max, has_swim: !swim.is_empty(), records: 0 }
     }
 
-    /// Adds a record if it fits. A record that is the only content can exceed the maximum length.
+    /// Adds a record; `false` if it does not fit. The first record of a packet without a SWIM
+    /// message may exceed the maximum length.
     pub(crate) fn push(&mut self, record: &[u8]) -> bool {
         let fits = self.bytes.len() + 2 + record.len() <= self.len_max;
         let alone = self.records == 0 && !self.has_swim;

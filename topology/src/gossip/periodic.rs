@@ -1,5 +1,9 @@
 //! Periodic tasks of the gossip engine: joining, contacting failed members, requesting profiles,
 //! pulling full states, reaping and leaving.
+//!
+//! A pull exchanges member lists with a server, and so repairs what gossip has missed. A large pool
+//! is a LAN pool with more than 16 members. An isolated node knows no other live member. A record
+//! is a member's profile with its version and whether the member has left.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -24,11 +28,12 @@ use crate::{
 /// Interval of the periodic tasks; also the retry interval for joining.
 pub(super) const TASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Maximum number of addresses to join through.
+/// Maximum number of addresses to join through. A join that would exceed it replaces the earlier
+/// addresses, and its own addresses beyond the limit are ignored.
 const SEEDS_MAX: usize = 64;
 
-/// Number of rounds after which an address to join through is given up. Rounds only count while
-/// this node knows another live member, so an isolated node keeps trying.
+/// Number of rounds, one per second, after which an address to join through is given up. Rounds
+/// only count while this node knows another live member, so an isolated node keeps trying.
 const SEED_TRIES: u8 = 10;
 
 /// Interval at which old failed and left members are removed.
@@ -214,7 +219,8 @@ impl GossipEngine {
         }
     }
 
-    /// Counts a status change; many changes trigger an early pull.
+    /// Counts a change of a member's status or profile. `EARLY_PULL_CHANGES` of them since the last
+    /// pull bring the next pull forward.
     pub(super) fn note_membership_change(&mut self) {
         self.pulls.changes = self.pulls.changes.saturating_add(1);
         self.pulls.last_change = self.now;
@@ -223,7 +229,8 @@ impl GossipEngine {
         }
     }
 
-    /// Plans a pull after one to two settling times. The random delay keeps the members that saw
+    /// Plans a pull for when recent changes have reached all servers: after one to two times
+    /// `settling_time`. An earlier pull stays planned. The random delay keeps the members that saw
     /// the same changes from pulling together.
     pub(super) fn plan_pull_after_changes(&mut self) {
         let time = self.settling_time();
@@ -311,7 +318,8 @@ impl GossipEngine {
         }
     }
 
-    /// Sends queued records to a few members.
+    /// Sends queued records to a few random live members. Schedules the next round if records
+    /// remain and this node is not isolated.
     pub(super) fn send_broadcast(&mut self, out: &mut Vec<GossipOutput>) {
         self.broadcast_scheduled = false;
         let alive = self.member_list.others(MemberStatus::Alive).map(|member| member.profile.addr);
@@ -331,7 +339,8 @@ impl GossipEngine {
 
     /// Suspects the member at an address, because its connection has closed, and spreads the
     /// suspicion. The member is marked as failed unless it refutes within `path_suspicion_timeout`,
-    /// or in a large LAN pool within the usual timeout of a suspicion.
+    /// or in a large LAN pool within the usual timeout of a suspicion. Does nothing if the member
+    /// is unknown or is already marked as failed.
     pub(super) fn path_down(&mut self, addr: SocketAddr, out: &mut Vec<GossipOutput>) {
         let Some(member) =
             self.swim.member(addr).filter(|known| known.state() != foca::State::Down)

@@ -3,6 +3,9 @@
 //! SWIM messages are passed to SWIM. Records are merged into the member list; their boot numbers
 //! and leave states are passed to SWIM as well. New records are spread, wrong records about this
 //! node are refuted. In the LAN pool, packets of non-members go to [`super::joining`] instead.
+//!
+//! A record is a member's profile with a version, its stamp. A boot number grows each time a node
+//! starts or rejoins. A verdict is another node's claim that a member has failed.
 
 use std::{collections::BTreeSet, iter, net::SocketAddr, time::Duration};
 
@@ -18,7 +21,8 @@ use super::{
 };
 use crate::member::{MemberProfile, NodeRole};
 
-/// Maximum number of records in a `Welcome` response: two full packets.
+/// Maximum number of records in the `Welcome` response to a join request, so that it takes only one
+/// or two packets.
 const WELCOME_RECORDS_MAX: usize = 12;
 
 /// Maximum number of changed SWIM states in a full state that this node spreads by gossip. With
@@ -75,9 +79,9 @@ impl GossipEngine {
         }
     }
 
-    /// Informs a sender whose boot number is lower than the known one for its address: its clock
-    /// was set back, or it was marked as failed in a previous run. The others ignore it until it
-    /// uses a higher boot number.
+    /// If a sender's boot number is lower than the known one for its address, sends it the known
+    /// record to refute. Such a sender's clock was set back, or it was marked as failed in a
+    /// previous run. The others ignore it until it uses a higher boot number.
     pub(super) fn correct_outdated_sender(
         &self,
         from: SocketAddr,
@@ -136,7 +140,7 @@ impl GossipEngine {
     }
 
     /// Tells whether a record of the LAN pool is from a later process than any that is known at its
-    /// address.
+    /// address; also `true` if none is known there. Always `false` in the WAN pool.
     fn is_new_start(&self, record: &MemberRecord) -> bool {
         let SwimIdentity { addr, boot } = record.identity();
         let is_old = |known| boot <= known || is_same_process(boot, known);
@@ -266,7 +270,8 @@ impl GossipEngine {
     }
 
     /// Merges the full state of another member. In the LAN pool, `state` is the answer of a server:
-    /// either a rejection, or a state with which the server has admitted this node.
+    /// either a rejection, or a state with which the server has admitted this node. A malformed
+    /// state is counted as an invalid message.
     pub(super) fn sync(&mut self, state: &[u8], out: &mut Vec<GossipOutput>) {
         if let Some(reason) =
             state::decode_rejection(state).filter(|_| self.config.scope == PoolScope::Lan)

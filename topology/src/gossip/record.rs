@@ -28,10 +28,10 @@ pub(crate) enum LeaveState {
     Left,
 }
 
-/// Version of a record.
+/// Version of a record. The higher stamp wins; the fields are compared in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Stamp {
-    /// Boot number of the member.
+    /// Boot number of the member, which grows each time it starts or rejoins.
     pub(crate) boot: u64,
     /// Starts at 0 for each boot number, and grows with each change that the member makes itself. A
     /// forced leave does not increment it.
@@ -86,7 +86,8 @@ impl MemberRecord {
         postcard::to_stdvec(self).ok()
     }
 
-    /// Tells whether the number of tags and the lengths of the version and tags are within limits.
+    /// Tells whether the number of tags and the lengths of the tags and of the program version are
+    /// within their limits.
     pub(crate) fn is_within_limits(&self) -> bool {
         let short = |text: &str| text.len() <= LABEL_LEN_MAX;
         let profile = &self.profile;
@@ -97,7 +98,7 @@ impl MemberRecord {
 }
 
 impl<'a> RecordHeader<'a> {
-    /// Decodes the first fields of a record.
+    /// Decodes the first fields of a record without checking the rest; `None` if they are invalid.
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         postcard::take_from_bytes(bytes).ok().map(|(head, _rest)| head)
     }

@@ -25,7 +25,8 @@ impl GossipEngine {
         self.member_list.me().member.profile.segment()
     }
 
-    /// Calls servers that are known from another segment, unless they are members of this one.
+    /// Asks servers that are known from another segment to admit this node to its own segment, one
+    /// at a time. Skips the servers that are in this segment's member list, whatever their status.
     pub(super) fn call_servers_of_other_segment(
         &mut self,
         servers: Vec<MemberProfile>,

@@ -6,10 +6,11 @@
 //!         ◀── Silent(suspect) ──              no answer
 //! ```
 //!
-//! A suspicion starts at six times its minimum, and shrinks with each member that confirms it. A
-//! member whose timers are late, or that receives nothing, probes more slowly and confirms nothing.
-//! The accuser also asks the suspect itself, which may not know the members that spread the suspicion.
-//! The paper waits for other accusers. Here the accuser asks, because foca does not say who suspects.
+//! The timeout of a suspicion starts at six times its minimum, and shrinks with each member that
+//! confirms the suspicion. A member whose timers are late, or that receives nothing, probes more
+//! slowly and confirms nothing. The accuser also asks the suspect itself, which may not know the
+//! members that spread the suspicion. The paper waits for other accusers. Here the accuser asks,
+//! because foca does not say who suspects.
 //!
 //! Versions before 0.3 do not confirm; their own suspicions have a fixed timeout, as in small pools.
 
@@ -37,7 +38,8 @@ const CONFIRMATIONS: usize = TIMEOUT_FACTORS.len() - 1;
 /// as long.
 const SLOWNESS_MAX: u32 = 7;
 
-/// How long agents check their connections after a server has started or failed: several heartbeat timeouts.
+/// How long `monitors_servers` stays `false` after a server has started or failed, so that agents
+/// check their server connections themselves. It covers several heartbeat timeouts.
 const SERVER_CHANGE_TIME: Duration = Duration::from_secs(10);
 
 /// The suspicions of this node, and its rating of its own health. Each map has at most one entry
@@ -92,8 +94,8 @@ impl GossipEngine {
         if self.is_large() { 1 + self.suspicions.slowness } else { 1 }
     }
 
-    /// Records a packet of a member. It shows that this node can receive, and ends any verification
-    /// of the sender.
+    /// Records a packet of a member. It shows that this node can receive, and that the sender is
+    /// alive: if this node probes the sender for an accuser, it will not confirm the suspicion.
     pub(super) fn note_packet(&mut self, sender: SocketAddr) {
         self.suspicions.last_packet = self.now;
         self.suspicions.verifying.remove(&sender);
@@ -140,7 +142,8 @@ impl GossipEngine {
         }
     }
 
-    /// Starts a suspicion that needs confirmations.
+    /// Starts the timeout of a suspicion in a large pool. Confirmations shorten it, but it also
+    /// expires without them. Does nothing if this incarnation or a later one is already suspected.
     pub(super) fn start_suspicion(
         &mut self,
         suspect: SwimIdentity,
@@ -163,7 +166,7 @@ impl GossipEngine {
 
     /// Ends a suspicion that is refuted or has expired; an expired one marks the suspect as failed.
     /// Otherwise probes the suspect, asks for the missing confirmations, and schedules the next
-    /// check.
+    /// check. If a newer process has replaced the suspect, only waits for the timeout.
     pub(super) fn check_suspicion(&mut self, suspect: SwimIdentity, out: &mut Vec<GossipOutput>) {
         let Some(suspicion) = self.suspicions.own.get(&suspect) else { return };
         let incarnation = suspicion.incarnation;
@@ -257,7 +260,8 @@ impl GossipEngine {
         self.member_list.at(addr).is_some_and(|entry| entry.member.profile.role == NodeRole::Server)
     }
 
-    /// Returns by how much the periodic check is overdue, if that is enough to miss an answer.
+    /// Returns by how much the periodic check is overdue, which means that this node was paused;
+    /// `None` unless it is overdue by more than `probe_rtt`, enough to miss an answer.
     fn current_pause(&self) -> Option<Duration> {
         let late = self.now.checked_sub(self.suspicions.last_check? + TASK_INTERVAL)?;
         (late > self.config.probe_rtt).then_some(late)

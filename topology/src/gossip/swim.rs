@@ -71,7 +71,7 @@ impl Swim {
         self.foca.num_members() == 0
     }
 
-    /// Returns the SWIM state of all other members.
+    /// Returns the SWIM state of all other members, including those that are down.
     pub(crate) fn members(&self) -> BTreeMap<SocketAddr, SwimMember> {
         self.foca.iter_membership_state().map(|member| (member.id().addr, member.clone())).collect()
     }
@@ -123,7 +123,8 @@ impl Swim {
         result
     }
 
-    /// Replaces the destination of a join request by this node's identity.
+    /// Returns a copy of a join request with this node's identity as its destination; `None` for
+    /// any other message.
     fn with_own_destination(&self, message: &[u8]) -> Option<Vec<u8>> {
         let mut header: foca::Header<SwimIdentity> = postcard::from_bytes(message).ok()?;
         if header.message != foca::Message::Announce {
@@ -133,8 +134,9 @@ impl Swim {
         postcard::to_stdvec(&header).ok()
     }
 
-    /// Returns the response to a probe from a node that SWIM doesn't know; `None` for other
-    /// messages, and for a probe of another address or boot number than this node's.
+    /// Returns the response to a probe without passing the probe to SWIM, so that a non-member can
+    /// be answered without becoming a member; `None` for other messages, and for a probe of another
+    /// address or boot number than this node's.
     pub(crate) fn acknowledge(&self, message: &[u8]) -> Option<Vec<u8>> {
         let (probe, _rest) =
             postcard::take_from_bytes::<foca::Header<SwimIdentity>>(message).ok()?;
@@ -162,7 +164,9 @@ impl Swim {
         result
     }
 
-    /// Applies states that were learned from others; `rebroadcast` spreads them.
+    /// Applies member states that did not arrive in a SWIM message, such as those of a pulled
+    /// member list or the engine's own suspicions. `rebroadcast` spreads those that change
+    /// something.
     pub(crate) fn apply(
         &mut self,
         members: impl IntoIterator<Item = SwimMember>,
@@ -173,7 +177,8 @@ impl Swim {
         self.resume_probing();
     }
 
-    /// Continues with a higher boot number.
+    /// Gives this node the boot number `boot`, which must be higher than its current one, so that
+    /// the new identity replaces the old one on other members. Fails if `boot` is unchanged.
     pub(crate) fn change_identity(&mut self, boot: u64) -> Result<(), foca::Error> {
         let me = SwimIdentity { boot, ..self.me() };
         let result = self.foca.change_identity(me, &mut self.effects);
@@ -194,8 +199,8 @@ impl Swim {
         let _nothing = self.foca.apply_many(std::iter::empty(), false, &mut self.effects);
     }
 
-    /// Adapts the number of transmissions to the size of the pool. Call this whenever `members`,
-    /// the number of live members, changes.
+    /// Adapts how many times SWIM sends each update to the size of the pool. Call this whenever
+    /// `members`, the number of live members, changes.
     pub(crate) fn resize(&mut self, config: &GossipConfig, members: usize) {
         if members.checked_ilog10() != self.members.checked_ilog10() {
             // foca only rejects a configuration that changes its periods, and these do not depend
@@ -214,7 +219,8 @@ impl Swim {
     }
 }
 
-/// Returns the sender of a message.
+/// Returns the sender that a SWIM message names; `None` if the message is empty or its header is
+/// invalid.
 pub(crate) fn sender(message: &[u8]) -> Option<SwimIdentity> {
     let (header, _rest) = postcard::take_from_bytes::<foca::Header<SwimIdentity>>(message).ok()?;
     Some(header.src)

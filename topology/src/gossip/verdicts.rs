@@ -5,10 +5,11 @@
 //!                                         ◀── its record, with a new boot number ──
 //! ```
 //!
-//! A node that was cut off has marked healthy members as failed, and spreads that when it returns. So a verdict
-//! only starts a suspicion, unless this node has known of one for long enough: a real failure is suspected before
-//! it is declared, and spreads without delay. Otherwise this node asks the member, and accepts the verdict if there
-//! is no answer. A member that is alive takes a new boot number, which also corrects the accuser.
+//! A node that was cut off has marked healthy members as failed, and spreads that when it returns.
+//! So this node accepts a verdict at once only if it has known of a suspicion for long enough: a
+//! real failure is suspected before it is declared, and spreads without delay. Otherwise this node
+//! asks the member, and accepts the verdict if there is no answer. A member that is alive takes a
+//! new boot number, which also corrects the accuser.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -22,9 +23,9 @@ use super::{
     swim::{self, SwimMember},
 };
 
-/// A suspicion is ignored once it is this many times as old as the shortest suspicion timeout. Even
-/// an unconfirmed suspicion ends after six times that timeout, so it must have been refuted without
-/// this node noticing.
+/// A suspicion no longer shortens the check of a verdict once it is this many times as old as the
+/// shortest suspicion timeout. Even an unconfirmed suspicion ends after six times that timeout, so
+/// it must have been refuted without this node noticing.
 const SUSPICION_AGE_FACTOR_MAX: u32 = 8;
 
 /// What this node has heard from others about suspected and failed members. Each map has at most
@@ -64,9 +65,9 @@ impl Verdicts {
 }
 
 impl GossipEngine {
-    /// Tells whether a SWIM update from another node is a verdict that needs
-    /// [`Self::check_verdict`] before it is applied. If the update is a suspicion, records when
-    /// this node first heard of it.
+    /// Tells whether a SWIM update from another node needs [`Self::check_verdict`] before it is
+    /// applied: it declares a live member failed that was not suspected for long enough. If the
+    /// update is a suspicion, records when this node first heard of it, and returns `false`.
     pub(super) fn is_doubtful(&mut self, update: &SwimMember) -> bool {
         let member = *update.id();
         if update.state() == State::Alive || !self.is_active(member) {
@@ -83,7 +84,8 @@ impl GossipEngine {
     }
 
     /// Starts to ask the member that a verdict declares failed. `rebroadcast` spreads the verdict
-    /// once it is accepted.
+    /// once it is accepted. Does nothing if that process is no longer alive or is already being
+    /// asked.
     pub(super) fn check_verdict(
         &mut self,
         verdict: SwimMember,
@@ -98,7 +100,8 @@ impl GossipEngine {
         }
     }
 
-    /// Asks the member again, or accepts the verdict when it is due.
+    /// Asks the member whether it is alive, or marks it as failed once the verdict is due. Does
+    /// nothing if the verdict is no longer pending, for example because the member has answered.
     pub(super) fn continue_verdict(&mut self, member: SwimIdentity, out: &mut Vec<GossipOutput>) {
         let pending = self.verdicts.pending.get(&member.addr);
         let Some(pending) = pending.filter(|pending| *pending.verdict.id() == member) else {

@@ -4,6 +4,8 @@
 //! cluster is only accepted when these members have been silent for [`NAME_HOLD_DURATION`] or were
 //! removed. A newer process at the address of such a member proves that the member is gone, so a
 //! datacenter that is wiped and restarted can rejoin immediately.
+//!
+//! A record is a member's profile with a version, its stamp. A silent member has failed or left.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -44,8 +46,9 @@ enum NameClaim {
 }
 
 impl MemberList {
-    /// In the WAN pool, removes the members of a record's datacenter that the record replaces: old
-    /// processes at its address, and the previous owner of the datacenter name.
+    /// In the WAN pool, removes and returns the members of a record's datacenter that the record
+    /// replaces: old processes at its address, and the cluster that has lost the datacenter name.
+    /// If the record's server is rejected for its cluster, its own earlier entry is removed, too.
     pub(crate) fn remove_superseded(
         &mut self,
         record: &MemberRecord,
@@ -93,8 +96,9 @@ impl MemberList {
         }
     }
 
-    /// Tells whether a silent member keeps its node name against a node without a cluster ID or
-    /// with another one. Always `false` in the LAN pool, which ignores clusters.
+    /// Tells whether the silent member `known` keeps its node name against the node of `record`. It
+    /// does for `NAME_HOLD_DURATION` if it has a cluster ID and that node has none or another one.
+    /// Always `false` in the LAN pool, which ignores clusters.
     pub(super) fn holds_name(
         &self,
         known: &MemberEntry,
@@ -242,12 +246,14 @@ impl MemberList {
     }
 }
 
-/// Tells whether a member still reserves the datacenter name for its cluster.
+/// Tells whether a member still reserves the datacenter name for its cluster: it responds, or has
+/// been silent for less than `NAME_HOLD_DURATION`.
 fn holds_datacenter_name(entry: &MemberEntry, now: Duration) -> bool {
     entry.silent_since.is_none_or(|since| now.saturating_sub(since) < NAME_HOLD_DURATION)
 }
 
-/// Tells whether member and record have different cluster IDs in the same datacenter.
+/// Tells whether member and record have different cluster IDs in the same datacenter; `false` if
+/// either has no cluster ID.
 fn has_cluster_conflict(entry: &MemberEntry, record: &MemberRecord) -> bool {
     let known = &entry.member.profile;
     let new = &record.profile;
@@ -280,7 +286,7 @@ mod tests {
     /// An event for one of four servers of dc2, or elapsed time.
     #[derive(Debug, Clone)]
     enum ClusterStep {
-        /// It announces a cluster ID, optionally after a restart.
+        /// The server announces its cluster ID, or that it has none, optionally after a restart.
         Announce {
             server: u16,
             cluster: Option<u8>,

@@ -3,7 +3,8 @@
 //! The first node keeps the name while it is alive; servers reject the other one
 //! ([`crate::gossip::admission`]). Two such nodes can still be admitted by different servers at the
 //! same time or during a partition. When the servers exchange their states, the node that started
-//! first stays, unless it was rejected in the meantime.
+//! first stays, unless it was rejected in the meantime. The order of starts follows from the boot
+//! numbers: each begins as the start time of its process, and grows by one with each rejoin.
 
 use std::net::SocketAddr;
 
@@ -20,9 +21,8 @@ use crate::{
 };
 
 impl MemberList {
-    /// Tells whether this process of a node was admitted, regardless of whether it responds: a
-    /// record or SWIM knows the process at its address. `false` if a higher boot number is known
-    /// there.
+    /// Tells whether the process `node` was admitted, regardless of whether it responds: a record
+    /// or SWIM knows the process at its address. `false` if a higher boot number is known there.
     pub(crate) fn is_member(&self, node: SwimIdentity) -> bool {
         let known = self.known_boot(node.addr);
         known.is_some_and(|known| node.boot >= known && is_same_process(node.boot, known))
@@ -38,7 +38,8 @@ impl MemberList {
         self.scope == PoolScope::Lan && owner.is_some_and(is_same)
     }
 
-    /// Returns the highest known boot number for an address.
+    /// Returns the highest boot number that a record or SWIM has for an address; `None` if neither
+    /// knows the address.
     pub(crate) fn known_boot(&self, addr: SocketAddr) -> Option<u64> {
         let written = self.at(addr).map(|entry| entry.stamp.boot);
         written.max(self.peers.get(&addr).map(|peer| peer.boot))
@@ -85,8 +86,9 @@ impl MemberList {
         }
     }
 
-    /// Removes live members that have the name or node ID of a record's node and started after it,
-    /// provided that the record's node responds. Never removes this node.
+    /// In the LAN pool, removes and returns the live members that have the name or node ID of a
+    /// record's node and started after it, provided that the record's node responds. Never removes
+    /// this node.
     pub(crate) fn drop_duplicates(&mut self, record: &MemberRecord) -> Vec<DroppedMember> {
         let mut dropped = Vec::new();
         while self.scope == PoolScope::Lan
@@ -117,7 +119,8 @@ impl MemberList {
 }
 
 impl MemberEntry {
-    /// Returns the reason why another node can't be a member at the same time.
+    /// Returns the rejection for the node of `other`. The caller must have checked that the node
+    /// has this member's name or node ID.
     pub(crate) fn conflict(&self, other: &MemberRecord) -> JoinRejection {
         JoinRejection::duplicate(&self.member.profile, &other.profile)
     }

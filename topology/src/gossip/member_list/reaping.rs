@@ -6,14 +6,16 @@ use super::{MemberEntry, MemberList};
 use crate::member::PoolMember;
 
 impl MemberList {
-    /// Moves the removal of a failed or left member forward to `at`, if it was planned for later.
+    /// Makes a failed or left member due for removal at `at`, unless it is due earlier. Does
+    /// nothing for other members.
     pub(crate) fn reap_no_later(&mut self, key: &str, at: Duration) {
         if let Some(reap_at) = self.entries.get_mut(key).and_then(|entry| entry.reap_at.as_mut()) {
             *reap_at = at.min(*reap_at);
         }
     }
 
-    /// Removes the members whose time has expired, and returns those that were visible to users.
+    /// Removes the failed and left members that are due for removal, and returns those that users
+    /// could see. Pruned members are removed but not returned.
     pub(crate) fn reap(&mut self, now: Duration) -> Vec<PoolMember> {
         let is_due = |entry: &MemberEntry| entry.reap_at.is_some_and(|at| at <= now);
         let due: Vec<MemberEntry> =

@@ -1,4 +1,7 @@
 //! Applies removals of datacenters to the member list.
+//!
+//! The WAN pool drops and rejects the servers of a datacenter that was removed from the federation.
+//! A later `DatacenterRemoval` can lift the removal, so that they may join again.
 
 use super::{MemberEntry, MemberList};
 use crate::{
@@ -19,8 +22,9 @@ impl MemberList {
             && self.removals.is_removed(dc)
     }
 
-    /// Merges a removal from another node. Returns whether it was new. The datacenter's members
-    /// stay in the list until the caller calls `drop_removed_members`.
+    /// Merges a removal from another node. Returns whether it was new; rejected nodes then get
+    /// another chance, because it may lift a removal. The datacenter's members stay in the list
+    /// until the caller calls `drop_removed_members`.
     pub(crate) fn merge_removal(&mut self, removal: DatacenterRemoval) -> bool {
         let is_new = self.removals.merge(removal);
         if is_new {
@@ -38,12 +42,13 @@ impl MemberList {
         removal
     }
 
-    /// Removes all members of removed datacenters.
+    /// Removes and returns all members of removed datacenters, except those of this node's own.
     pub(crate) fn drop_removed_members(&mut self) -> Vec<DroppedMember> {
         self.remove_others(|list, _, entry| list.is_removed(&entry.member.profile.dc))
     }
 
-    /// Removes the members that are selected by name and entry, but never this node.
+    /// Removes and returns the members for which `is_selected(list, name, entry)` is true, but
+    /// never this node.
     pub(super) fn remove_others(
         &mut self,
         is_selected: impl Fn(&Self, &str, &MemberEntry) -> bool,

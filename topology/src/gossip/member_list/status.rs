@@ -9,8 +9,9 @@ use crate::{
 };
 
 impl MemberList {
-    /// Returns the status according to the table in [`crate::gossip::member_list`]. A member whose
-    /// address now belongs to another node counts as silent.
+    /// Derives the status from whether the member responds and whether its record says that it has
+    /// left (see the table in [`crate::gossip::member_list`]). A member whose address now belongs
+    /// to another node counts as silent.
     pub(super) fn derive_status(&self, key: &str, entry: &MemberEntry) -> MemberStatus {
         let addr = entry.member.profile.addr;
         let answers = self
@@ -55,13 +56,15 @@ impl MemberList {
         event
     }
 
-    /// Returns the presence of the member at an address; `None` unless it is another live member.
+    /// Returns since when this node has known the member at an address, and how long the member was
+    /// away; `None` unless it is another live member.
     pub(crate) fn presence(&self, addr: SocketAddr) -> Option<MemberPresence> {
         let entry = self.at(addr)?;
         entry.presence.filter(|_| entry.member.is_alive())
     }
 
-    /// Requests the profiles of rejected nodes again, because a name may have become free.
+    /// Forgets which addresses were rejected, because a name may have become free or a removal may
+    /// have been lifted. Those that respond and have no member are later asked for their records.
     pub(super) fn retry_rejected(&mut self) {
         for addr in std::mem::take(&mut self.rejected) {
             if self.responds(addr) && !self.owners.contains_key(&addr) {

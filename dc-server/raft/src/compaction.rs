@@ -11,8 +11,8 @@
 //! the newest snapshot. So followers that are slightly behind need no snapshot, and if the newest
 //! snapshot is damaged, the previous one and these entries replace it.
 //!
-//! When a user restores a snapshot, its parts are in the log. So this ends the interval at once, and
-//! the log keeps nothing from before.
+//! When a user restores a snapshot, the uploaded file is in the log, split into entries (its
+//! parts). So a restore ends the interval at once, and the log keeps nothing from before.
 
 use api::ordered_watch::{self, OrderedReceiver, OrderedSender};
 use openraft::{RaftMetrics, errors::Fatal};
@@ -45,7 +45,8 @@ struct LogInterval {
 #[derive(Debug, Clone, Copy, Default)]
 struct CompactionRequest {
     is_snapshot_due: bool,
-    /// Index of the last entry in the newest snapshot that this run has built; 0 before the first.
+    /// Index of the last entry in the newest snapshot that this server has built since Raft was
+    /// last started; 0 before the first.
     snapshot: u64,
     /// Index up to which the log can be purged; 0 if nothing can.
     obsolete: u64,
@@ -63,7 +64,7 @@ pub(super) struct LogCompactor {
     requests: OrderedReceiver<CompactionRequest>,
 }
 
-/// The entries that a new snapshot replaces.
+/// Lets the builder of a new snapshot request the purge of old log entries once it is written.
 pub(super) struct ReplacedEntries {
     /// Last index of the applied batch that completed a user's restore; `None` if the interval that
     /// the new snapshot ends had no restore.

@@ -56,7 +56,8 @@ pub trait Disk: Send + Sync + 'static {
     fn run(&self, task: SendFuture<()>) -> io::Result<()>;
 
     /// Opens the log. If a power failure has left the last flush incomplete, removes that flush
-    /// from its first unreadable record on. The remaining log is durable.
+    /// from its first unreadable record on. The remaining log is durable. An unreadable record that
+    /// had been durable fails with `DiskError::Damaged`.
     fn open_log(&self) -> Result<Box<dyn Wal>, DiskError>;
 
     /// Writes data at an offset. Offset 0 replaces the file. The data is not durable yet.
@@ -74,11 +75,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Removes a file, if it exists.
     fn remove(&self, name: &str) -> SendFuture<io::Result<()>>;
 
-    /// Returns the path of a file for messages.
+    /// Returns the path of a file, for errors and log messages.
     fn location(&self, name: &str) -> String;
 }
 
-/// The contents of an opened log.
+/// The vote and the key positions of an opened log, without its entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct StoredLogState {
     pub vote: Option<Vote>,

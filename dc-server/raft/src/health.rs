@@ -1,8 +1,8 @@
 //! Whether a run of Raft can write, and why it ended if it cannot.
 //!
 //! A run is the time between opening the log and closing it. The first storage failure ends it:
-//! everything that waits for the log gets an error, openraft stops, and the
-//! [supervisor](super::supervisor) starts the next run.
+//! everything that waits for the log gets an error, and the [supervisor](super::supervisor) stops
+//! openraft and starts the next run. After a permanent failure, there is no next run.
 
 use std::{future::Future, io, sync::Arc};
 
@@ -86,7 +86,8 @@ impl RunHealth {
         self.ended.cancelled().await;
     }
 
-    /// Waits for a result, but fails when the run ends.
+    /// Waits for `outcome`, but fails when the run ends. An `outcome` that is ready at once is
+    /// returned even if the run has already ended.
     pub(super) async fn unless_ended<T>(&self, outcome: impl Future<Output = T>) -> io::Result<T> {
         tokio::select! {
             biased;

@@ -14,6 +14,9 @@
 //! clock stood still as well, as in a paused virtual machine: only [`ReadConsistency::Index`] needs no clock. A
 //! restarted server does not know whether it had granted a lease to a leader, so it neither votes
 //! nor starts an election until such a lease has expired.
+//!
+//! A run of Raft lasts from opening the log to closing it; a new run follows each storage failure.
+//! A stamp is the leader's time in a command, in milliseconds; the expiry of data is based on it.
 
 mod compaction;
 pub mod coordinates;
@@ -94,7 +97,8 @@ const APPEND_ENTRIES_MAX: u64 = 1024;
 /// and limits the time for each chunk instead.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How long to wait until a new leader has reached a quorum. This usually takes a few milliseconds.
+/// How long a newly elected leader retries a read or a write while it has not reached a quorum yet.
+/// Reaching one usually takes a few milliseconds.
 const NEW_LEADER_WAIT: Duration = Duration::from_secs(1);
 
 /// Delays between the attempts of a read or a write during [`NEW_LEADER_WAIT`].
@@ -143,7 +147,8 @@ pub enum RaftError {
     /// changed, except by the earlier steps of a membership change.
     #[error("this server is not the leader")]
     NotLeader {
-        /// ID and address of the leader; `None` if it is unknown or is this server.
+        /// ID and address of the leader. `None` if the leader is unknown or is this server, and
+        /// also if the failed operation does not look the leader up.
         leader: Option<(u64, SocketAddr)>,
     },
     /// The write may have been applied, or may still be applied.
@@ -274,7 +279,8 @@ impl Raft {
         ReplicatedState::clone(&self.view.load())
     }
 
-    /// Handles a Raft message from another server: link kinds 16 to 31.
+    /// Handles a Raft message from another server, and returns the encoded response. `kind` is the
+    /// message kind on the server link, which reserves 16 to 31 for Raft.
     pub async fn handle(&self, kind: u16, body: Bytes) -> Result<Bytes, RaftMessageError> {
         self.current_run().inbound.handle(kind, body).await
     }
@@ -330,7 +336,8 @@ impl Raft {
     }
 
     /// Makes sure that this server is the leader, and that [`Raft::state`] contains everything that
-    /// was acknowledged before this call.
+    /// was acknowledged before this call. A leader that cannot confirm its quorum fails with
+    /// `NotLeader`, like a follower.
     pub async fn confirm_leadership(&self, read: ReadConsistency) -> Result<(), RaftError> {
         match read {
             ReadConsistency::Lease if self.holds_lease() => Ok(()),
@@ -376,8 +383,9 @@ impl Raft {
         }
     }
 
-    /// Returns the stamp for a new command. `None` unless this server is the leader and has applied
-    /// the commands of earlier leaders, from whose last stamp it continues.
+    /// Returns the stamp for a new command, which continues from the last stamp of earlier leaders.
+    /// `None` unless this server is the leader and has applied their commands; a command is then
+    /// written without a stamp.
     fn stamp(&self) -> Option<u64> {
         let term = self.applied_own_term()?;
         let last_ms = self.view.load().clock().stamp_ms();

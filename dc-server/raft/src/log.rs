@@ -9,6 +9,8 @@
 //! An entry or a vote counts only when its flush is done. The first error ends the run
 //! ([`RunHealth`]): from then on, nothing is acknowledged, and nothing waits for the disk. A disk
 //! that does not respond counts as an error, too.
+//!
+//! A run of Raft lasts from opening the log to closing it; a new run follows each storage failure.
 
 mod progress;
 mod recent;
@@ -45,8 +47,8 @@ use super::{
     protocol::{LogEntry, LogId, TypeConfig, Vote},
 };
 
-/// Maximum size of the entries that are read from the log at once, to send or to apply them. A
-/// single larger entry is read alone.
+/// Maximum size in bytes of the entries that are read from the log at once, to send or to apply
+/// them. A single larger entry is read alone.
 pub(super) const READ_LEN_MAX: usize = 4 * 1024 * 1024;
 
 /// The log of one run; clones share it.
@@ -215,10 +217,10 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Box::pin(futures::StreamExt::flatten(chunks))
     }
 
-    /// Returns the last vote. If it made this server the leader, it is returned as not committed,
-    /// which forces a new election. Otherwise openraft would continue as the leader with the commit
-    /// index that happens to be saved, and answer reads without the writes that it acknowledged
-    /// last.
+    /// Returns the last vote. If it made this server the leader, it is returned as not committed
+    /// (not granted by a quorum), which forces a new election. Otherwise openraft would continue as
+    /// the leader with the commit index that happens to be saved, and answer reads without the
+    /// writes that it acknowledged last.
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
         let is_own = |vote: &Vote| vote.leader_id.node_id == self.id;
         let vote = self.stored_state().await?.vote;

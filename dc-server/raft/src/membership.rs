@@ -3,6 +3,9 @@
 //! After the bootstrap, only the leader can change the membership, one change at a time; otherwise a change
 //! fails with [`RaftError::NotLeader`]. The first change after a recovery with `peers.json` also fences the
 //! locks, like [`Raft::log_membership`].
+//!
+//! Fencing makes sure that no new lock gets the fencing number of a lock that only the lost servers
+//! knew. A witness is a server that votes, but only leads until another server can take over.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +25,7 @@ use tracing::info;
 
 use super::{Raft, RaftError, RaftServer, protocol::RaftNode, protocol::TypeConfig};
 
-/// How long a leader waits for its successor.
+/// How long a leadership transfer waits for the successor to become the leader before it fails.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long autopilot does not add a server again that an operator has removed, so that the
@@ -38,7 +41,8 @@ impl Raft {
     }
 
     /// Makes these servers, including this one, the first voters of a new cluster. Only one of them
-    /// has to do this. It is harmless if several do it with the same servers.
+    /// has to do this. It is harmless if several do it with the same servers, but the call fails
+    /// with `Refused` on a server that already has a log entry or a vote.
     pub async fn bootstrap(&self, servers: BTreeMap<u64, RaftNode>) -> Result<(), RaftError> {
         let run = self.current_run();
         match run.raft.initialize(servers).await {
@@ -246,8 +250,8 @@ impl Raft {
         }
     }
 
-    /// Returns the given server, or the voter with the longest log, if it can take over now. A witness is the
-    /// last choice.
+    /// Selects a successor among the other voters that respond to this leader: `wanted` if it is
+    /// given, or else the one with the longest log, and a witness last. `None` if none qualifies.
     fn successor(&self, wanted: Option<u64>) -> Option<RaftServer> {
         let can_lead = |server: &RaftServer| {
             server.voter

@@ -1,9 +1,9 @@
 //! Raft messages to other servers.
 //!
 //! They are sent over a [`RaftTransport`]: the server link, or whatever a test or a simulation
-//! provides. A message consists of its kind, a named map, and the ID of the intended server; the
-//! response is a named map. An unreachable peer is an error for every message. This includes the
-//! pre-vote, which would otherwise count as granted.
+//! provides. A message consists of its kind, a MessagePack map with field names, and the ID of the
+//! intended server; the response is such a map, too. An unreachable peer is an error for every
+//! message. This includes the pre-vote, which would otherwise count as granted.
 
 mod commits;
 pub(super) mod messages;
@@ -60,8 +60,8 @@ pub const SNAPSHOT: u16 = 19;
 /// Message kind: the leader asks a server to take over.
 pub const TRANSFER: u16 = 20;
 
-/// Maximum estimated size of the entries in one message, well below the link's limit of 16 MiB. A
-/// single larger entry is sent alone.
+/// Maximum estimated size in bytes of the entries in one message, well below the link's limit of 16
+/// MiB. A single larger entry is sent alone.
 pub const APPEND_LEN_MAX: usize = 8 * 1024 * 1024;
 
 /// Time limit for the response to entries or to a request for a vote, which the peer has to store first.
@@ -147,8 +147,8 @@ impl LocalLeader {
         Self { lease, timeout, metrics, freshness, start: Some(Instant::now()) }
     }
 
-    /// Returns the send time for a message, in microseconds since the start of this run. It is at
-    /// least 1, because 0 means that a message has no send time.
+    /// Returns the send time for a message, in microseconds since Raft was last started on this
+    /// server. It is at least 1, because 0 means that a message has no send time.
     fn time_us(&self) -> u64 {
         let elapsed = self.start.map(|start| start.elapsed()).unwrap_or_default();
         u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX - 1) + 1
@@ -177,7 +177,8 @@ impl LocalLeader {
         !is_sure || leader_commit < metrics.last_applied
     }
 
-    /// Returns the last entry that a follower has acknowledged to this leader.
+    /// Returns the last entry that follower `id` has acknowledged to this leader; `None` if there
+    /// is none, or if this server is not the leader.
     fn acknowledged_by(&self, id: u64) -> Option<LogId> {
         *self.metrics.get()?.borrow_watched().replication.as_ref()?.get(&id)?
     }
@@ -204,7 +205,8 @@ pub struct RaftNetwork {
     pub(super) known_commit: KnownCommit,
 }
 
-/// A connection to one server.
+/// Sends openraft's messages to one server. It holds no socket: each message looks up the server's
+/// current address and is a separate call of the transport.
 pub struct PeerConnection {
     network: RaftNetwork,
     id: u64,
@@ -251,7 +253,7 @@ impl AppendMessage {
         (leader.term, leader.node_id)
     }
 
-    /// Returns the last committed index that the leader knew.
+    /// Returns the last committed index that the leader knew; 0 if it knew none.
     pub(super) fn committed(&self) -> u64 {
         self.leader_commit.map_or(0, |id| id.index)
     }
@@ -293,7 +295,8 @@ impl PeerConnection {
         msgpack::decode(&answer).map_err(|error| unreachable_at(&peer, error))
     }
 
-    /// Asks for a vote or a pre-vote, unless this server lacks committed entries.
+    /// Asks the peer for a vote or a pre-vote. If this server's log lacks an entry that it knows to
+    /// be committed, sends nothing and reports the peer as unreachable.
     async fn request_vote(
         &self,
         kind: u16,
@@ -421,8 +424,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     }
 }
 
-/// Encodes a message and, after it, the ID of the intended server. Its address may now belong to a
-/// new server with an empty disk, which must not respond in its place.
+/// Encodes a message and, after it, the ID of the intended server. That server's address may now
+/// belong to a new server with an empty disk, which must not respond in its place.
 fn encode<Q: Serialize>(message: &Q, target: u64) -> Result<Vec<u8>, msgpack::EncodeError> {
     let mut body = msgpack::encode(message)?;
     msgpack::append(&mut body, &target)?;

@@ -36,7 +36,7 @@ pub struct RaftNode {
 }
 
 impl RaftNode {
-    /// Returns a server without a site.
+    /// Returns a server that has no site and is not a witness.
     pub fn new(name: NodeName, addr: SocketAddr) -> Self {
         Self { name, addr, site: None, is_witness: false }
     }
@@ -50,7 +50,8 @@ impl RaftNode {
 }
 
 pub type LogEntry = openraft::alias::EntryOf<TypeConfig>;
-/// The position of a log entry.
+/// The position of a log entry: the term and ID of the leader that created it, and its index.
+/// Positions are compared in that order, so a later term wins over a higher index.
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
 /// A term, and the ID of its leader or of a candidate in it.
 pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;

@@ -1,4 +1,5 @@
-//! Lets consistent reads share the question to the quorum.
+//! Lets consistent reads share a round, in which the leader asks a quorum to confirm that it still
+//! leads (ReadIndex).
 //!
 //! ```text
 //! reads      a      b  c  d          e

@@ -47,7 +47,7 @@ use super::{
 /// Name of the file in `<data_dir>/raft`.
 const FILE_NAME: &str = "peers.json";
 
-/// Maximum size of the file: far more than all servers of a datacenter need.
+/// Maximum size of `peers.json` in bytes: far more than all servers of a datacenter need.
 const LEN_MAX: u64 = 64 * 1024;
 
 #[derive(Debug, thiserror::Error)]
@@ -106,7 +106,8 @@ pub async fn recover(
     Ok(())
 }
 
-/// Writes a snapshot with the new membership.
+/// Writes a snapshot whose members are `peers`, and returns that membership. Opens the log, and
+/// closes it again before it returns. `me` is this server's ID and membership entry.
 async fn replace_membership(
     me: (u64, &RaftNode),
     disk: &Arc<dyn Disk>,
@@ -159,7 +160,9 @@ fn nodes(membership: &Membership) -> BTreeMap<u64, RaftNode> {
     membership.nodes().map(|(id, node)| (*id, node.clone())).collect_map()
 }
 
-/// Applies the log up to the last membership change. Returns `base` if there is none.
+/// Applies the log entries after `base` to a copy of its state, and returns the point of the last
+/// membership change, or `base` if there is none. Fails if any entry cannot be applied, even one
+/// after that change.
 async fn last_membership_change(
     log: &mut LogStore,
     base: MembershipPoint,

@@ -3,6 +3,8 @@
 //! A process has one run at a time, and a new one after each storage failure. To openraft and to
 //! the other servers, each run looks like a restart of this server. The same rules apply: it
 //! neither votes nor starts an election until a lease that it may have granted before has expired.
+//!
+//! Such a lease is a follower's promise to the leader to vote for no other server for a while.
 
 use std::{sync::Arc, time::Duration};
 
@@ -66,7 +68,8 @@ pub(super) struct RaftRun {
 }
 
 impl RaftRun {
-    /// Restores the state from the disk and starts Raft. `number` counts the runs of this process.
+    /// Restores the state from the disk and starts Raft. `number` is 0 for the first run of this
+    /// process and higher for each later attempt, so that each has its own seed and partial files.
     pub(super) async fn start(context: &RunContext, number: u64) -> Result<Self, StartError> {
         let RunContext { config, timing, disk, transport, view, leader_contact, freshness } =
             context;

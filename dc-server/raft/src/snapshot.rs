@@ -36,9 +36,10 @@ pub struct SnapshotFile {
 mod tests;
 
 impl Raft {
-    /// Returns the published state as an archive, with its last applied log index. An archive is a
-    /// snapshot that users save, and can restore in any datacenter. It omits recent requests,
-    /// gossip keys, lock delays and a snapshot that is being uploaded, but contains all tokens.
+    /// Returns an encoder for an archive of the published state, and that state's last applied log
+    /// index. An archive is a snapshot that users save, and can restore in any datacenter. It omits
+    /// recent requests, gossip keys, lock delays and a snapshot that is being uploaded, but
+    /// contains all ACL tokens.
     pub fn archive(&self) -> (SnapshotEncoder, u64) {
         let (state, meta) = self.archived();
         let index = state.applied();

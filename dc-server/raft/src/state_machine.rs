@@ -2,6 +2,9 @@
 //!
 //! After a storage failure, a new state machine restores the state from the disk. That state is
 //! older than what readers have already seen, so nothing is published until it has caught up.
+//!
+//! To publish the state means to make it visible to readers, through the `StateView`. A run of Raft
+//! lasts from opening the log to closing it; a new run follows each storage failure.
 
 use std::{future::Future, io, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
@@ -117,7 +120,8 @@ impl StateMachine {
         Ok(applied)
     }
 
-    /// Fails permanently, because another run could not apply the entry either.
+    /// Ends the run with a permanent failure, because another run could not apply entry `id`
+    /// either. Returns the error that stops openraft.
     fn fail_permanently(&self, id: LogId, refused: &ApplyError) -> io::Error {
         self.health.fail_permanently(format!(
             "cannot apply entry {} of the Raft log: {refused}",

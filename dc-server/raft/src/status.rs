@@ -1,4 +1,8 @@
 //! The status of Raft: leader, members, and progress of the log.
+//!
+//! The leader timeout (`RaftTiming::leader_timeout`) is the time without contact after which a
+//! follower considers the leader gone, and a leader its quorum. The lease is the shorter time for
+//! which a leader relies on a response of its quorum.
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::atomic::Ordering, time::Duration};
 
@@ -104,7 +108,7 @@ pub struct RaftStatus {
     pub unresponsive: usize,
     /// The maximum age of this server's state ([`Raft::last_contact`]).
     pub last_contact: Duration,
-    /// Why this server does not participate in Raft; `None` while it does.
+    /// The failure that keeps this server from participating in Raft; `None` if there is none.
     pub failure: Option<String>,
 }
 
@@ -220,9 +224,9 @@ impl Raft {
     /// not ask its task.
     ///
     /// A quorum that responded has promised not to vote for another server for longer than the
-    /// lease, counted from the request. The only exception is a leader that has told another server
-    /// to take over. What earlier leaders acknowledged is applied as soon as an entry of the
-    /// current term is.
+    /// lease, counted from the request. A leadership transfer ends that promise, so the result is
+    /// `false` for the rest of that term. What earlier leaders acknowledged is applied as soon as
+    /// an entry of the current term is.
     pub fn holds_lease(&self) -> bool {
         let run = self.current.load();
         let metrics = run.metrics.borrow();
@@ -238,8 +242,9 @@ impl Raft {
         applied_own_term(&metrics)
     }
 
-    /// Returns the leader, unless there was no contact with it within the leader timeout or it has
-    /// lost its quorum. A server whose storage has failed knows the leader from its messages.
+    /// Returns the leader; `None` if it is unknown, has lost its quorum, or was not heard from
+    /// within the leader timeout. If openraft has stopped here, for example after a storage
+    /// failure, the leader is the sender of the last heartbeat or entries.
     pub fn leader(&self) -> Option<RaftLeader> {
         let (id, peer) = {
             // The metrics are locked while they are borrowed: nothing in this block may borrow them
@@ -307,8 +312,8 @@ impl Raft {
         self.state().applied()
     }
 
-    /// Returns why this server currently does not participate in Raft: what failed, why, and what
-    /// to do. `None` while it participates.
+    /// Returns the failure that currently keeps this server from participating in Raft: what
+    /// failed, why, and what to do. `None` if there is none; a shutdown is not a failure.
     pub fn failure(&self) -> Option<String> {
         self.current_run().health.failure().map(|failure| failure.message.clone())
     }
@@ -366,7 +371,8 @@ impl Raft {
         metrics.membership_config.membership().get_joint_config().clone()
     }
 
-    /// Returns whether a server has responded to this leader recently.
+    /// Returns whether server `id` has acknowledged a message that this leader sent within the
+    /// leader timeout. Always `false` if this server is not the leader.
     fn is_responsive(&self, metrics: &RaftMetrics<TypeConfig>, id: u64) -> bool {
         self.last_response(metrics, id).is_some_and(|time| time < self.timing.leader_timeout())
     }

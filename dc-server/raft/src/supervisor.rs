@@ -1,4 +1,4 @@
-//! Restarts Raft after storage failures.
+//! Restarts Raft after storage failures. A run lasts from opening the Raft log to closing it.
 //!
 //! ```text
 //! run 0 -- no space left --> stopped: log closed -- a test file can be written --> run 1 -- ...
@@ -48,8 +48,7 @@ const STALLED_CHECKS_SINGLE_SERVER: u32 = 40;
 /// delay later that the storage works again.
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
 
-/// After a run of this length, a failure counts as a new one, and the delay starts from the
-/// minimum.
+/// If a run has lasted this long, the delays of `RESTART_BACKOFF` start from the minimum again.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// The file that is written to test the storage.
@@ -59,7 +58,7 @@ const TEST_FILE: &str = "test.part";
 /// not fail immediately on a disk that is almost full.
 const TEST_LEN: usize = 4 * 1024 * 1024;
 
-/// Starts a new run after each failure.
+/// Starts a new run after each failure that is not permanent, and publishes leadership changes.
 pub(super) struct RaftSupervisor {
     pub(super) context: RunContext,
     pub(super) current: Arc<ArcSwap<RaftRun>>,

@@ -36,7 +36,7 @@ pub struct RaftTiming {
 }
 
 impl RaftTiming {
-    /// Returns the timeouts for Consul's `raft_multiplier`.
+    /// Returns the timeouts for Consul's `raft_multiplier`, which is clamped to the range 1 to 10.
     pub fn new(multiplier: u8) -> Self {
         let times = u32::from(multiplier.clamp(1, 10));
         Self {

@@ -12,9 +12,9 @@ use std::{
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-/// Length at which the log starts a new file; the last record of a file may end beyond it. Recovery
-/// reads one file at a time. This is small enough for a small server, and large enough that new
-/// files are rare.
+/// Length in bytes at which the log starts a new file; the last record of a file may end beyond it.
+/// Recovery reads one file at a time. This is small enough for a small server, and large enough
+/// that new files are rare.
 pub(super) const FILE_LEN_MAX: u64 = 4 * 1024 * 1024;
 
 /// Number of file descriptors that are kept open in reserve. If the process runs out of
@@ -24,7 +24,7 @@ const DESCRIPTORS_RESERVED: usize = 8;
 pub(super) trait Directory: Send + 'static {
     type File: OpenFile;
 
-    /// The location of the directory, for messages.
+    /// The location of the directory, for errors and log messages.
     fn path(&self) -> &Path;
 
     /// The length at which the log starts a new file.
@@ -62,7 +62,7 @@ pub(super) trait OpenFile: Send + 'static {
     /// Makes the contents and the length durable.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Makes all other metadata durable, too.
+    /// Makes the contents, the length and all other metadata of the file durable, but not its name.
     fn sync_all(&self) -> io::Result<()>;
 }
 

@@ -5,6 +5,9 @@
 //! [`MemoryDisk::set_full`], [`MemoryDisk::set_stalled`] and [`MemoryDisk::set_delay`] inject faults.
 //! There are no threads, and all choices are drawn from a seed. To simulate a crash, keep a clone of
 //! the disk, call `crash`, drop the server, and start the server again with the clone.
+//!
+//! An operation is in flight until it completes. A crash can strike before any operation in flight;
+//! of the completed ones, it only loses changes that were not synced.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -74,7 +77,8 @@ impl MemoryDisk {
         }
     }
 
-    /// Returns a separate disk with the present contents, like a snapshot of a virtual machine.
+    /// Returns a separate disk with the present contents, like a snapshot of a virtual machine. The
+    /// copy has the same latency, but none of the injected faults.
     pub fn copy(&self) -> Self {
         Self {
             log: self.log.copy(),

@@ -109,7 +109,7 @@ impl MemoryDirectory {
         self.current()
     }
 
-    /// Returns the number of operations so far.
+    /// Returns the number of changes and syncs so far, completed or not. Reads do not count.
     pub(super) fn operations(&self) -> u64 {
         let state = self.state.lock();
         state.completed + state.earlier.len() as u64
@@ -134,7 +134,7 @@ impl MemoryDirectory {
     }
 
     /// Simulates a power failure before a random operation that is not completed, or after the last
-    /// one.
+    /// one. Loses a random part of what was not synced by then, and invalidates all handles.
     pub(super) fn fail_power(&self) {
         let state = &mut *self.state.lock();
         let moment = state.rng.random_range(0..=state.earlier.len());
@@ -150,7 +150,7 @@ impl MemoryDirectory {
         self.state.lock().is_full = is_full;
     }
 
-    /// Replaces any file with the new name.
+    /// Renames a file, and replaces a file named `to` if there is one. Does not sync the directory.
     pub(super) fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.change(|state| {
             let id = state.newest.names.remove(from).ok_or(io::ErrorKind::NotFound)?;

@@ -4,8 +4,9 @@
 //! kind (4 bytes) | content | CRC-32 of both (8 bytes)
 //! ```
 //!
-//! All numbers are big-endian. Positions and votes are plain numbers. An entry is its position, its
-//! length and a named map. This is the format of the crate raft-log, which version 0.1.0 uses.
+//! All numbers are big-endian. Positions (term, leader ID and index of an entry) and votes are
+//! plain numbers. An entry is its position, its length and a MessagePack map with field names. This
+//! is the format of the crate raft-log, which version 0.1.0 of Causeway uses.
 
 use std::io;
 
@@ -15,8 +16,8 @@ use topology::msgpack;
 use super::StoredLogState;
 use crate::protocol::{LeaderId, LogEntry, LogId, Vote};
 
-/// Maximum length of an encoded entry, for writing and for reading. New commands have a much lower
-/// limit of their own.
+/// Maximum length of an encoded entry in bytes, for writing and for reading. New commands have a
+/// much lower limit of their own.
 const ENTRY_LEN_MAX: usize = 80 * 1024 * 1024;
 
 const KIND_LEN: usize = 4;
@@ -60,7 +61,8 @@ impl LogRecord {
         LogRecord::Checkpoint { state, flush_marks: Some(FLUSH_MARKS) }
     }
 
-    /// Returns whether each flush of the file begins with a vote, if this is its first record.
+    /// Returns whether this is a checkpoint which announces that each flush of its file begins with
+    /// a vote. `false` for all other records.
     pub(super) fn announces_flush_marks(&self) -> bool {
         matches!(self, LogRecord::Checkpoint { flush_marks: Some(FLUSH_MARKS), .. })
     }

@@ -43,7 +43,8 @@ pub struct DamagedLogFile {
     pub why: String,
 }
 
-/// Prepares the files of a log for opening. Returns them in their order.
+/// Checks the files of a log, removes what an interrupted write has left at its end, and rewrites
+/// the newest file durably. Returns the names of the remaining files, oldest first.
 pub(super) fn recover(dir: &impl Directory) -> Result<Vec<String>, DiskError> {
     let mut files = dir.list().map_err(|source| DiskError::io(dir.path(), source))?;
     files.retain(|name| name.ends_with(".wal"));
@@ -118,7 +119,8 @@ struct UnreadableRecord {
     why: String,
 }
 
-/// Returns the first record that cannot be read.
+/// Returns where and why decoding the records of a file first fails; `None` if it never does.
+/// Preallocated space after the last record counts as unreadable, too.
 fn first_unreadable(bytes: &[u8]) -> Option<UnreadableRecord> {
     let mut offset = 0;
     while offset < bytes.len() {
@@ -139,7 +141,8 @@ fn proof_of_damage(bytes: &[u8], offset: usize) -> Option<usize> {
     later.find(|(_, record)| record.begins_flush() || !has_flush_marks).map(|(start, _)| start)
 }
 
-/// Returns the readable records after an offset, with their offsets.
+/// Returns the readable records that start after `offset`, with their offsets. It tries each byte,
+/// so it also finds records behind a damaged one.
 fn readable_after(bytes: &[u8], offset: usize) -> impl Iterator<Item = (usize, LogRecord)> {
     let end = used_len(bytes).min(bytes.len().saturating_sub(RECORD_LEN_MIN - 1));
     (offset + 1..end).filter_map(|start| {
@@ -160,8 +163,8 @@ fn used_len(bytes: &[u8]) -> usize {
     used.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
-/// Replaces the contents of a file durably. Makes the names durable, too: a killed process may have
-/// created or removed one.
+/// Replaces the contents of a file durably. Syncs the directory, too: a killed process may have
+/// created or removed a file without doing so.
 fn rewrite(dir: &impl Directory, name: &str, bytes: &[u8]) -> io::Result<()> {
     let file = dir.open(name)?;
     file.set_len(bytes.len() as u64)?;

@@ -9,8 +9,11 @@
 //! that was appended meanwhile is in the next one.
 //!
 //! Space for a whole file is allocated in advance. Otherwise, each flush would also have to store
-//! the new length of the file. That takes half as long again, and waits for other files on the same
-//! disk. [`recovery`] explains how the end of the log is found after a power failure.
+//! the new length of the file. That takes 50 % longer, and waits for other files on the same disk.
+//! [`recovery`] explains how the end of the log is found after a power failure.
+//!
+//! A checkpoint is the first record of a file: the `StoredLogState` at the end of the previous
+//! file. To end a file means to cut it to the length of its records, durably.
 
 use std::{collections::VecDeque, io};
 
@@ -206,7 +209,7 @@ impl<D: Directory> FileLog<D> {
         Ok(())
     }
 
-    /// Writes the buffered records into the file.
+    /// Writes the buffered records into the last file, without making them durable.
     fn write_buffer(&mut self) -> io::Result<()> {
         if let Some(file) = self.files.back_mut() {
             file.file.write(file.len, &self.buffer)?;

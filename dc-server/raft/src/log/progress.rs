@@ -11,8 +11,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// that a slow disk slows down the clients instead of filling the memory.
 const PENDING_KIB_MAX: usize = 64 * 1024;
 
-/// Counts the requests that end with a flush; clones share the counts. Other requests say nothing
-/// about the disk: a leader with a stalled disk still commits what its followers have stored.
+/// Counts the requests to the log writer that end with a flush (entries, votes and purges), and
+/// limits the size of the pending entries; clones share it. Other requests say nothing about the
+/// disk: a leader with a stalled disk still commits what its followers have stored.
 #[derive(Debug, Clone)]
 pub(crate) struct FlushProgress {
     counts: Arc<FlushCounts>,
@@ -40,13 +41,14 @@ impl Default for FlushProgress {
 }
 
 impl FlushProgress {
-    /// Starts a request of negligible size.
+    /// Counts a request of negligible size as pending until the result is dropped. Never waits.
     pub(super) fn begin(&self) -> PendingRequest {
         self.counts.started.fetch_add(1, Ordering::Relaxed);
         PendingRequest { counts: self.counts.clone(), _room: None }
     }
 
-    /// Starts a request of `len` bytes, as soon as earlier ones have left enough space.
+    /// Counts a request of `len` bytes as pending from now until the result is dropped. Waits until
+    /// the request fits within `PENDING_KIB_MAX`.
     pub(super) async fn begin_with(&self, len: usize) -> PendingRequest {
         let mut pending = self.begin();
         // A request that is larger than the limit waits until it is the only one.
@@ -81,8 +83,8 @@ pub(crate) struct StallDetector {
 }
 
 impl StallDetector {
-    /// Observes the progress. Returns how many times in a row requests were pending and none had
-    /// completed; 0 if no request is pending.
+    /// Makes an observation. Returns for how many observations in a row requests have stayed
+    /// pending and none has completed; 0 if none is pending now or was at the previous observation.
     pub(crate) fn observe(&mut self, progress: &FlushProgress) -> u32 {
         let done = progress.done_while_pending();
         self.unchanged = if done.is_some() && done == self.done { self.unchanged + 1 } else { 0 };

@@ -9,6 +9,8 @@
 //! The writer may block on a disk that does not respond. Nothing waits for it while holding a lock,
 //! and it waits for nothing else: callbacks of the disk send a request, which never blocks. After
 //! the first error, it closes the log.
+//!
+//! A run of Raft lasts from opening the log to closing it; a new run follows each storage failure.
 
 use std::io;
 
@@ -35,7 +37,7 @@ pub(super) enum WriterRequest {
     TruncateAfter(Option<LogId>),
     /// Removes the entries up to and including this one.
     Purge(LogId, DurableCallback),
-    /// Reads entries: first index, end index (exclusive), approximate size limit.
+    /// Reads entries: first index, end index (exclusive), approximate size limit in bytes.
     Read(u64, u64, usize, oneshot::Sender<io::Result<Vec<LogEntry>>>),
     GetStoredState(oneshot::Sender<StoredLogState>),
     /// The result of the flush in flight. It comes from the disk's callback.
@@ -118,8 +120,9 @@ impl LogWriter {
     }
 
     /// Removes the entries after `last`, which the leader does not have. If one of them is
-    /// committed, Raft stops permanently instead: this server's log belongs to another history,
-    /// because the other servers were recovered without it.
+    /// committed, removes nothing, ends the run with a permanent failure and still returns `Ok`:
+    /// this server's log belongs to another history, because the other servers were recovered
+    /// without it.
     fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let first = last.map_or(0, |last| last.index + 1);
         let committed = self.wal.stored_state().committed;

@@ -9,9 +9,9 @@ use crate::protocol::{LogId, TypeConfig, Vote};
 pub(crate) struct VoteMessage {
     vote: Vote,
     last_log_id: Option<LogId>,
-    /// Whether a leader has asked the candidate to take over. Only sent for versions before 0.3.0,
-    /// and ignored when received: it does not name that leader, so it would end the lease of any
-    /// leader.
+    /// Whether a leader has asked the candidate to take over. It is sent to every server, but only
+    /// versions before 0.3.0 use it. This version ignores it: it does not name that leader, so it
+    /// would end the lease of any leader.
     #[serde(default)]
     leadership_transfer: bool,
     /// The vote of the leader that has asked the candidate to take over; `None` in a normal

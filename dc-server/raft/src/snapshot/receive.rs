@@ -51,7 +51,7 @@ pub enum ChunkResponse {
 pub enum TransferProgress {
     /// More data is needed, from this offset.
     Incomplete(u64),
-    /// The snapshot is complete and valid, and can be installed.
+    /// The snapshot is complete, valid and durable under its final name, but not installed yet.
     Complete(SnapshotMeta, SnapshotFile),
     /// Another chunk is being processed.
     Busy,

@@ -1,4 +1,7 @@
 //! Creates, stores and restores the snapshots of this server.
+//!
+//! A run of Raft lasts from opening the log to closing it; a new run follows each storage failure.
+//! A partial file (`*.part`) is one that is still being written or received.
 
 use std::{io, sync::Arc};
 
@@ -19,7 +22,7 @@ use crate::{
 /// that the log still has the entries in between.
 const SNAPSHOTS_KEPT: usize = 2;
 
-/// Size of the chunks that are read or sent.
+/// Size in bytes of the chunks in which snapshot files are read, written and sent.
 pub const CHUNK_LEN: usize = 1024 * 1024;
 
 const SUFFIX: &str = ".snap";
@@ -70,7 +73,7 @@ impl SnapshotStore {
         self.newest.lock().clone()
     }
 
-    /// Returns the length of the newest snapshot; 0 if there is none.
+    /// Returns the length of the newest snapshot file in bytes; 0 if there is none.
     pub fn newest_len(&self) -> u64 {
         let newest = self.newest.lock();
         newest.as_ref().map_or(0, |(_, file)| file.len)
@@ -101,9 +104,10 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Reads the newest readable snapshot from which the log `found` continues, and records it as the
-    /// newest. Without such a snapshot, returns `None`, or fails if the log cannot replace it. Has to be
-    /// called at the start of a run, because it also removes all partial files.
+    /// Reads the newest undamaged snapshot from which the log `found` continues, and records it as
+    /// the newest. Without such a snapshot, returns `None` if the log still has all entries from
+    /// the first, or if there are neither entries nor snapshots; otherwise fails. Has to be called
+    /// at the start of a run, because it also removes all partial files.
     pub async fn restore(
         &self,
         found: &StoredLogState,
@@ -208,7 +212,8 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Reads a snapshot file. Returns its length, too.
+    /// Reads and decodes a snapshot file. Returns its state, its metadata and its length in bytes.
+    /// A damaged or incomplete file fails with `InvalidData`.
     pub async fn read(&self, name: &str) -> io::Result<(ReplicatedState, SnapshotMeta, u64)> {
         let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
         let mut decoder = SnapshotDecoder::default();

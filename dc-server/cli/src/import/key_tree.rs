@@ -3,13 +3,14 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use answers::kv::KvEntry;
 use anyhow::Context;
 use hyper::StatusCode;
 use serde_json::Value;
 
 use super::{
     cluster::Cluster,
-    record::{KeyEntry, Record},
+    record::Record,
 };
 
 /// Maximum number of names at the top. With more of them, one request for all keys is faster.
@@ -67,7 +68,7 @@ async fn read(cluster: &mut Cluster, path: &str) -> anyhow::Result<BTreeMap<Stri
     if response.status == StatusCode::NOT_FOUND {
         return Ok(BTreeMap::new());
     }
-    let entries: Vec<KeyEntry> = response.json().with_context(|| cluster.name)?;
+    let entries: Vec<KvEntry> = response.json().with_context(|| cluster.name)?;
     let records = entries.into_iter().map(Record::from);
     Ok(records.map(|record| (record.id.clone(), record)).collect())
 }

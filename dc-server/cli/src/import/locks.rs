@@ -129,10 +129,10 @@ async fn session_ids(cluster: &mut Cluster) -> anyhow::Result<BTreeSet<String>> 
 #[cfg(test)]
 mod tests {
     use api::rpc::session::SessionDefinition;
+    use answers::kv::KvEntry;
     use serde_json::json;
 
     use super::*;
-    use crate::import::record::KeyEntry;
 
     #[test]
     fn free_key_gets_a_delay_if_its_last_holder_was_never_copied() {
@@ -146,7 +146,7 @@ mod tests {
             ("ended since", 3, false, true),
         ] {
             let entry = json!({ "Key": "k", "Flags": 0, "Session": holder, "LockIndex": count });
-            let record = serde_json::from_value::<KeyEntry>(entry).unwrap().into();
+            let record = serde_json::from_value::<KvEntry>(entry).unwrap().into();
             let definition = SessionDefinition { lock_delay_ms: 40_000, ..Default::default() };
             let session = ImportedSession { id: "alive".into(), definition, keys: Vec::new() };
             let (copied, counts) = locks.assign(vec![session], &[("k".to_owned(), record)].into());

@@ -85,10 +85,10 @@ impl<'a> Plan<'a> {
 
 #[cfg(test)]
 mod tests {
+    use answers::kv::KvEntry;
     use serde_json::json;
 
     use super::*;
-    use crate::import::record::KeyEntry;
 
     /// Takes `KEY=VALUE@SESSION` for each key.
     fn keys(entries: &str) -> BTreeMap<String, Record> {
@@ -96,7 +96,7 @@ mod tests {
             let (key, rest) = text.split_once('=').unwrap();
             let (value, session) = rest.split_once('@').unwrap_or((rest, ""));
             let json = json!({ "Key": key, "Value": value, "Flags": 0, "Session": session });
-            (key.to_owned(), serde_json::from_value::<KeyEntry>(json).unwrap().into())
+            (key.to_owned(), serde_json::from_value::<KvEntry>(json).unwrap().into())
         };
         entries.split(' ').map(entry).collect()
     }

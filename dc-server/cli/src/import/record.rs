@@ -2,6 +2,7 @@
 //!
 //! The parsers of Causeway bring the JSON of both into its stored form. What they reject has no equivalent.
 
+use answers::kv::KvEntry;
 use api::{
     acl::ANONYMOUS_ACCESSOR,
     acl_record::{self, Timestamp, fields},
@@ -61,19 +62,6 @@ pub(super) enum RecordContent {
     Key { value: String, flags: u64, session: String, lock_count: u64 },
     /// The body of a request, or an operation of a transaction.
     Json(Value),
-}
-
-/// Entry of `/v1/kv/`.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub(super) struct KeyEntry {
-    key: String,
-    value: Option<String>,
-    flags: u64,
-    #[serde(default)]
-    session: String,
-    #[serde(default)]
-    lock_index: u64,
 }
 
 /// A record that Causeway does not have.
@@ -239,7 +227,7 @@ impl Record {
             RecordKind::Query => query(json),
             RecordKind::Catalog => catalog(json),
             RecordKind::Key => {
-                KeyEntry::deserialize(json).map(Self::from).map_err(|error| error.to_string())
+                KvEntry::deserialize(json).map(Self::from).map_err(|error| error.to_string())
             }
         };
         let name = || {
@@ -370,8 +358,9 @@ fn catalog(operation: &Value) -> Result<Record, String> {
     Ok(Record { content: RecordContent::Json(operation.clone()), ..record })
 }
 
-impl From<KeyEntry> for Record {
-    fn from(KeyEntry { key, value, flags, session, lock_index }: KeyEntry) -> Self {
+impl From<KvEntry> for Record {
+    fn from(KvEntry { key, value, flags, session, lock_index, .. }: KvEntry) -> Self {
+        let session = session.unwrap_or_default();
         let value = value.unwrap_or_default();
         Self {
             id: key,

@@ -124,19 +124,24 @@ impl ApplicationDrill {
                 DrillStep::Inject(fault) => {
                     let action = target.describe(fault);
                     has_fault = action.is_ok();
+                    let action = action.map_err(SkipReason::Other);
                     action.map(|action| push_new(&mut actions, format!("{fault}: {action}")))
                 }
                 // The expectations of a fault are left out with it.
                 DrillStep::Expect(_) if !has_fault => return false,
                 _ => check(step, layout),
             };
-            verdict.map_err(|reason| push_new(&mut left_out, format!("{step}: {reason}"))).is_ok()
+            match &verdict {
+                Ok(()) => {}
+                // Probes take the place of the demonstration clients, which the user has not asked for.
+                Err(SkipReason::NeedsClients) if request.is_built_in => {}
+                Err(reason) => push_new(&mut left_out, format!("{step}: {reason}")),
+            }
+            verdict.is_ok()
         });
         if actions.is_empty() {
             return Err(StepsError::DoesNotApply(left_out.join("; ")));
         }
-        // Probes take the place of the demonstration clients, which the user has not asked for.
-        left_out.retain(|line| !(request.is_built_in && line.ends_with(NEEDS_CLIENTS)));
         actions.extend(left_out.iter().map(|line| format!("left out: {line}")));
         left_out.retain(|_| !request.is_built_in);
         let warnings =
@@ -149,7 +154,13 @@ impl ApplicationDrill {
     }
 }
 
-const NEEDS_CLIENTS: &str = "it needs the clients of a test federation; use a probe";
+/// Why a step does not apply to an application.
+#[derive(derive_more::Display)]
+enum SkipReason {
+    #[display("it needs the clients of a test federation; use a probe")]
+    NeedsClients,
+    Other(String),
+}
 
 /// Says why a probe may pass although a fault has hit the application.
 fn blind_spot(
@@ -189,24 +200,24 @@ fn names_a_node(fault: &DrillFault) -> bool {
 }
 
 /// Returns why a step without a fault does not apply.
-fn check(step: &DrillStep, layout: &ApplicationLayout) -> Result<(), String> {
+fn check(step: &DrillStep, layout: &ApplicationLayout) -> Result<(), SkipReason> {
     let state = match step {
         DrillStep::Run(_) | DrillStep::Inject(_) | DrillStep::Recover(_) => return Ok(()),
-        DrillStep::Promote { .. } => return Err("the drill could not undo it".to_owned()),
-        DrillStep::Observe(_) => return Err(NEEDS_CLIENTS.to_owned()),
+        DrillStep::Promote { .. } => return Err(SkipReason::Other("the drill could not undo it".to_owned())),
+        DrillStep::Observe(_) => return Err(SkipReason::NeedsClients),
         DrillStep::Expect(expectation) => &expectation.state,
     };
     let (ExpectedState::Health(dc, _) | ExpectedState::Drain(dc, _)) = state else {
-        return Err(NEEDS_CLIENTS.to_owned());
+        return Err(SkipReason::NeedsClients);
     };
     let members = layout.members.as_ref().and_then(|all| all.get(dc));
     if members.is_some_and(|members| members.servers.is_empty()) {
-        return Err(format!("{dc} has no server of Causeway"));
+        return Err(SkipReason::Other(format!("{dc} has no server of Causeway")));
     }
-    match layout.agents.iter().any(|agent| agent.endpoint.dc != *dc) {
-        true => Ok(()),
-        false => Err("no other datacenter has an agent".to_owned()),
+    if layout.agents.iter().all(|agent| agent.endpoint.dc == *dc) {
+        return Err(SkipReason::Other("no other datacenter has an agent".to_owned()));
     }
+    Ok(())
 }
 
 /// Returns each probe once for each of its places.

@@ -3,6 +3,10 @@
 
 use std::{env, net::SocketAddr, time::Duration};
 
+use answers::{
+    drain::{DrainAnswer, DrainStatus},
+    readiness::{Finding, PracticeResult},
+};
 use anyhow::{Context, anyhow, bail};
 use cli::interrupt::Interrupt;
 use drills::{
@@ -11,8 +15,8 @@ use drills::{
     report::{DrillReport, LimitResult},
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
 use tokio::time::sleep;
+use topology::drain::{DrainState, PracticeOutcome};
 
 use super::{DrillContext, against};
 
@@ -66,10 +70,11 @@ pub(super) async fn run(
     });
     let mut report = ended.and(report)?;
     for _ in 0..RESULT_POLLS {
-        let result = practice.result().await?;
-        if result != before {
-            report.limits.insert(0, limit(dc, &result));
-            report.passed &= result["Outcome"] == "passed";
+        let latest = practice.result().await?;
+        if let Some(result) = latest.filter(|result| Some(result) != before.as_ref()) {
+            let limit = limit(dc, &result);
+            report.passed &= limit.met;
+            report.limits.insert(0, limit);
             return Ok(report);
         }
         sleep(POLL_INTERVAL).await;
@@ -93,12 +98,12 @@ impl Practice<'_> {
             query.push_str(&format!("&{name}={}", utf8_percent_encode(text, NON_ALPHANUMERIC)));
         }
         let answer = self.put("drain", &query).await?;
-        if !answer["Drain"].is_null() {
+        if answer.drain.is_some() {
             return Ok(());
         }
-        let objections = answer["Objections"].as_array().into_iter().flatten().map(|objection| {
-            let text = |field: &str| objection[field].as_str().unwrap_or_default();
-            format!("\n  {}: {} {}", text("Rule"), text("Subject"), text("Text"))
+        let objections = answer.objections.iter().map(|objection| {
+            let Finding { rule, subject, text, .. } = objection;
+            format!("\n  {rule}: {subject} {text}")
         });
         let objections: String = objections.collect();
         bail!("the practice was not started; override a rule with -override=RULE:{objections}")
@@ -111,40 +116,40 @@ impl Practice<'_> {
         Ok(())
     }
 
-    async fn put(&self, action: &str, query: &str) -> anyhow::Result<Value> {
+    async fn put(&self, action: &str, query: &str) -> anyhow::Result<DrainAnswer> {
         let path = format!("/v1/federation/{action}/{}?{query}", self.dc);
         let answer = self.http.put(self.agent, &path, "", ANSWER_TIMEOUT).await?;
         let answer = answer.ok().map_err(|reason| anyhow!("{reason}"))?;
         Ok(serde_json::from_slice(&answer.body)?)
     }
 
-    /// Returns the last drain of the datacenter; null if there was none.
-    async fn drain(&self) -> anyhow::Result<Value> {
+    /// Returns the last drain of the datacenter; `None` if there was none.
+    async fn drain(&self) -> anyhow::Result<Option<DrainStatus>> {
         let answer = self.http.get(self.agent, "/v1/federation/drain", ANSWER_TIMEOUT).await?;
         let answer = answer.ok().map_err(|reason| anyhow!("{reason}"))?;
-        let drains: Vec<Value> = serde_json::from_slice(&answer.body)?;
-        Ok(drains.into_iter().find(|drain| drain["Datacenter"] == self.dc).unwrap_or_default())
+        let drains: Vec<DrainStatus> = serde_json::from_slice(&answer.body)?;
+        Ok(drains.into_iter().find(|drain| drain.datacenter == self.dc))
     }
 
     /// Returns whether lookups behave as if the datacenter were lost, or may do so.
     async fn is_active(&self) -> anyhow::Result<bool> {
-        let state = &self.drain().await?["State"];
-        Ok(state != "returned" && state != "returning")
+        let state = self.drain().await?.unwrap_or_default().state;
+        Ok(state != DrainState::Returned && state != DrainState::Returning)
     }
 
-    /// Returns the result of the last practice; null if there was none.
-    async fn result(&self) -> anyhow::Result<Value> {
-        Ok(self.drain().await?["Practised"].clone())
+    /// Returns the result of the last practice; `None` if there was none.
+    async fn result(&self) -> anyhow::Result<Option<PracticeResult>> {
+        Ok(self.drain().await?.and_then(|drain| drain.practised))
     }
 }
 
-fn limit(dc: &str, result: &Value) -> LimitResult {
-    let text = |field: &str| result[field].as_str().unwrap_or_default();
-    let reason = if text("Reason").is_empty() { "" } else { ": " };
+fn limit(dc: &str, result: &PracticeResult) -> LimitResult {
+    let PracticeResult { outcome, reason, .. } = result;
+    let separator = if reason.is_empty() { "" } else { ": " };
     LimitResult {
         what: format!("the loss of {dc} is practised"),
         limit: "passed".to_owned(),
-        measured: format!("{}{reason}{}", text("Outcome").replace('-', " "), text("Reason")),
-        met: text("Outcome") == "passed",
+        measured: format!("{outcome}{separator}{reason}"),
+        met: *outcome == PracticeOutcome::Passed,
     }
 }

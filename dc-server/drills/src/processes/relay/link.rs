@@ -68,7 +68,8 @@ impl SimulatedLink {
             return PacketFate::Immediate;
         }
         let random = self.rng.next_u64();
-        let (loss, jitter) = (random >> 32, random & u64::from(u32::MAX));
+        let loss = random >> 32;
+        let jitter = random & u64::from(u32::MAX);
         let is_lost = (loss * 1_000_000) >> 32 < u64::from(self.quality.lost_per_million);
         let is_too_long = self.quality.mtu.is_some_and(|mtu| len + HEADERS_LEN > mtu.into());
         if self.quality.cut || is_lost || is_too_long || self.in_flight == IN_FLIGHT_MAX {

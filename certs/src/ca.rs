@@ -229,9 +229,10 @@ impl Authority {
     /// Loads an authority from its certificate and key in PEM form (PKCS #8 or SEC 1).
     pub fn load(certificate_pem: &str, key_pem: &str) -> Result<Self, CertError> {
         let key = pem::signing_key(key_pem)?;
-        let algorithm = match key.algorithm() == &rcgen::PKCS_ED25519 {
-            true => KeyAlgorithm::Ed25519,
-            false => KeyAlgorithm::EcdsaP256,
+        let algorithm = if key.algorithm() == &rcgen::PKCS_ED25519 {
+            KeyAlgorithm::Ed25519
+        } else {
+            KeyAlgorithm::EcdsaP256
         };
         let der = pem::certificates(certificate_pem, "the authority's certificate")?;
         let first = der.first().map(|der| der.as_ref()).unwrap_or_default();

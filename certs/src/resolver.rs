@@ -101,9 +101,10 @@ impl ResolverState {
         let mut ips = (self.lookup)(host).map_err(|error| (error.kind(), error.to_string()))?;
         ips.sort_unstable();
         ips.dedup();
-        match ips.is_empty() {
-            true => Err((io::ErrorKind::NotFound, format!("{host} has no address"))),
-            false => Ok(ips),
+        if ips.is_empty() {
+            Err((io::ErrorKind::NotFound, format!("{host} has no address")))
+        } else {
+            Ok(ips)
         }
     }
 }

@@ -105,9 +105,10 @@ pub enum DataDirError {
 pub fn check(path: &Path, role: NodeRole) -> Result<(), DataDirError> {
     let path = path.to_owned();
     if let Some(file) = path.ancestors().find(|part| part.exists()).filter(|part| !part.is_dir()) {
-        return Err(match file == path {
-            true => DataDirError::NotADirectory(path),
-            false => DataDirError::InFile { file: file.to_owned(), path },
+        return Err(if file == path {
+            DataDirError::NotADirectory(path)
+        } else {
+            DataDirError::InFile { file: file.to_owned(), path }
         });
     }
     // Earlier versions may have started with the directory of Consul, and have data of their own then.

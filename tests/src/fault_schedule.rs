@@ -227,9 +227,10 @@ fn random_fault(kind: FaultType, config: &ScheduleConfig<'_>, rng: &mut SmallRng
 
 /// Selects the leader in half of all cases.
 fn random_server(config: &ScheduleConfig<'_>, rng: &mut SmallRng) -> FaultTarget {
-    match rng.random() {
-        true => FaultTarget::Leader,
-        false => FaultTarget::Node(rng.random_range(0..config.servers)),
+    if rng.random() {
+        FaultTarget::Leader
+    } else {
+        FaultTarget::Node(rng.random_range(0..config.servers))
     }
 }
 

@@ -73,10 +73,7 @@ impl RpcStore {
 }
 
 pub(crate) fn request_failure(error: &RpcError) -> RequestFailure {
-    match error.had_no_effect() {
-        true => RequestFailure::NotApplied,
-        false => RequestFailure::Unknown,
-    }
+    if error.had_no_effect() { RequestFailure::NotApplied } else { RequestFailure::Unknown }
 }
 
 impl KvStore for RpcStore {

@@ -66,9 +66,10 @@ impl SampleReport {
             faults: self.faults(),
             verdicts: self.health_spans(&names),
             series: names.iter().flat_map(|dc| self.series(dc)).collect(),
-            findings: match self.passed {
-                true => Vec::new(),
-                false => vec!["dc2: key drill/dc3/77 was acknowledged, but is missing".to_owned()],
+            findings: if self.passed {
+                Vec::new()
+            } else {
+                vec!["dc2: key drill/dc3/77 was acknowledged, but is missing".to_owned()]
             },
             ..DrillReport::default()
         }

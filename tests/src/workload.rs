@@ -176,10 +176,8 @@ impl WorkloadRecord {
             match rng.random_range(0..20) {
                 0..2 => self.read_stale(client, &store, &key, view).await,
                 2..10 => {
-                    let consistency = match rng.random() {
-                        true => Consistency::Default,
-                        false => Consistency::Consistent,
-                    };
+                    let consistency =
+                        if rng.random() { Consistency::Default } else { Consistency::Consistent };
                     let index = view.last_read.as_ref().map(|result| result.index);
                     let is_blocking = rng.random_bool(0.1);
                     let blocking =

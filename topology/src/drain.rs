@@ -210,10 +210,7 @@ impl DatacenterDrain {
             return 0;
         }
         let share = self.share.min(100);
-        match is_inside {
-            true => share.saturating_sub(50) * 2,
-            false => share.min(50) * 2,
-        }
+        if is_inside { share.saturating_sub(50) * 2 } else { share.min(50) * 2 }
     }
 
     /// Returns whether all texts together are short enough.
@@ -274,9 +271,10 @@ mod tests {
             let all: Vec<_> = versions.iter().map(|(version, share)| drain(*version, *share)).collect();
             let start = start % all.len();
             let latest = |order: Vec<&DatacenterDrain>| {
-                let later = |known, it: &'_ DatacenterDrain| match it.supersedes(&known) {
-                    true => it.clone(),
-                    false => known,
+                let later = |known, it: &'_ DatacenterDrain| if it.supersedes(&known) {
+                    it.clone()
+                    } else {
+                    known
                 };
                 order.into_iter().fold(all[0].clone(), later)
             };

@@ -104,9 +104,10 @@ impl fmt::Display for LinkQuality {
         }
         let mut parts = Vec::new();
         if !self.latency.is_zero() || !self.jitter.is_zero() {
-            let jitter = match self.jitter.is_zero() {
-                true => String::new(),
-                false => format!(" +{}", duration::format(self.jitter)),
+            let jitter = if self.jitter.is_zero() {
+                String::new()
+            } else {
+                format!(" +{}", duration::format(self.jitter))
             };
             parts.push(format!("{}{jitter}", duration::format(self.latency)));
         }

@@ -116,9 +116,10 @@ fn counted(count: usize, what: &str) -> String {
 
 /// Truncates a text to `len_max` characters, with an ellipsis.
 fn truncated(text: &str, len_max: usize) -> String {
-    match text.chars().count() > len_max {
-        false => text.to_owned(),
-        true => text.chars().take(len_max.saturating_sub(1)).chain(['…']).collect(),
+    if text.chars().count() > len_max {
+        text.chars().take(len_max.saturating_sub(1)).chain(['…']).collect()
+    } else {
+        text.to_owned()
     }
 }
 

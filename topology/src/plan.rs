@@ -139,9 +139,10 @@ impl TopologyPlan {
         DocumentSection::check_unique(&sections, "name")?;
         let known: Vec<Datacenter> =
             datacenters.iter().map(|datacenter| datacenter.name.clone()).collect();
-        let primary = match root.has("primary") {
-            true => Some(known_datacenter(root, "primary", root.text("primary")?, &known)?),
-            false => None,
+        let primary = if root.has("primary") {
+            Some(known_datacenter(root, "primary", root.text("primary")?, &known)?)
+        } else {
+            None
         };
         let services = PlannedService::read_all(root, &known)?;
         let places = Vec::from_iter(

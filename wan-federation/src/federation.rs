@@ -566,9 +566,10 @@ impl Federation {
 /// Returns this server's address in the WAN pool, given the port it listens on.
 fn addr_in_pool(me: &MemberProfile, port: u16) -> SocketAddr {
     let port = if me.addr.port() == 0 { port } else { me.addr.port() };
-    match me.tags.contains_key(gateway::GATEWAYS_TAG) {
-        true => gateway::virtual_addr(&me.dc, &me.name, port),
-        false => SocketAddr::new(me.addr.ip(), port),
+    if me.tags.contains_key(gateway::GATEWAYS_TAG) {
+        gateway::virtual_addr(&me.dc, &me.name, port)
+    } else {
+        SocketAddr::new(me.addr.ip(), port)
     }
 }
 

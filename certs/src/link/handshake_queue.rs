@@ -139,9 +139,8 @@ mod tests {
         let peers = arrive(10_000, Duration::from_millis(2), Duration::from_millis(160)).await;
         let served = peers.iter().filter(|(_, has_turn)| *has_turn).count();
         assert!((1950..2100).contains(&served), "100 in each of 20 seconds: {served}");
-        let is_early = |(waited, has_turn): &(Duration, bool)| match has_turn {
-            true => *waited <= WAIT_MAX / 5,
-            false => waited.is_zero(),
+        let is_early = |(waited, has_turn): &(Duration, bool)| {
+            if has_turn { *waited <= WAIT_MAX / 5 } else { waited.is_zero() }
         };
         assert_eq!(peers[1000..].iter().position(|it| !is_early(it)), None);
     }

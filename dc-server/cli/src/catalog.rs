@@ -60,10 +60,7 @@ pub(super) const SERVICES: CliCommand = CliCommand {
 
 fn datacenters(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let list: Vec<String> = fetch(call, "/v1/catalog/datacenters", &[], "datacenters")?;
-    match call.wants_json()? {
-        true => call.print_json(&json!(list)),
-        false => call.print(list.join("\n")),
-    }
+    if call.wants_json()? { call.print_json(&json!(list)) } else { call.print(list.join("\n")) }
 }
 
 fn nodes(call: &mut Invocation<'_>) -> anyhow::Result<()> {
@@ -91,9 +88,10 @@ fn nodes(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         return Ok(());
     }
     let detailed = args.is_set("detailed");
-    let mut rows = vec![match detailed {
-        true => row(["Node", "ID", "Address", "DC", "TaggedAddresses", "Meta"]),
-        false => row(["Node", "ID", "Address", "DC"]),
+    let mut rows = vec![if detailed {
+        row(["Node", "ID", "Address", "DC", "TaggedAddresses", "Meta"])
+    } else {
+        row(["Node", "ID", "Address", "DC"])
     }];
     for node in &list {
         let short = &node.id[..node.id.floor_char_boundary(ID_LEN_SHORT)];

@@ -31,14 +31,16 @@ pub(super) fn complete(line: &str, start: &StartContext, io: &mut Io<'_>) -> io:
 /// Returns the words that can replace the last one of a line.
 fn candidates(start: &StartContext, line: &str) -> Vec<String> {
     let mut words: Vec<String> = line.split_whitespace().skip(1).map(str::to_owned).collect();
-    let last = match line.ends_with(char::is_whitespace) {
-        true => String::new(),
-        false => words.pop().unwrap_or_default(),
+    let last = if line.ends_with(char::is_whitespace) {
+        String::new()
+    } else {
+        words.pop().unwrap_or_default()
     };
     let help = help::for_arguments(start, &words);
-    let found: Vec<&str> = match last.starts_with('-') {
-        true => flags(&help).collect(),
-        false => subcommands(&help, words.len()).collect(),
+    let found: Vec<&str> = if last.starts_with('-') {
+        flags(&help).collect()
+    } else {
+        subcommands(&help, words.len()).collect()
     };
     found.into_iter().filter(|word| word.starts_with(&last)).map(str::to_owned).collect()
 }
@@ -84,10 +86,11 @@ pub(super) fn uninstall(start: &StartContext, io: &mut Io<'_>) -> anyhow::Result
         let rest: String = text.split_inclusive('\n').filter(|it| it.trim_end() != line).collect();
         if rest != text {
             // An empty file would hide the completion of a package.
-            match rest.is_empty() && path.extension().is_some_and(|it| it == "fish") {
-                true => fs::remove_file(&path)
-                    .with_context(|| format!("cannot delete {}", path.display()))?,
-                false => write(&path, &rest)?,
+            if rest.is_empty() && path.extension().is_some_and(|it| it == "fish") {
+                fs::remove_file(&path)
+                    .with_context(|| format!("cannot delete {}", path.display()))?
+            } else {
+                write(&path, &rest)?
             }
             writeln!(io.out, "completion disabled in {}", path.display())?;
         }

@@ -105,9 +105,10 @@ fn spec(call: &mut Invocation<'_>, wait: Duration) -> anyhow::Result<JobSpec> {
     }
     let is_empty = args.iter().all(String::is_empty);
     ensure!(!is_empty, usage_error("Must specify a command to execute"));
-    Ok(match has_shell {
-        true => JobSpec { command: Some(args.join(" ")), ..spec },
-        false => JobSpec { args: Some(args), ..spec },
+    Ok(if has_shell {
+        JobSpec { command: Some(args.join(" ")), ..spec }
+    } else {
+        JobSpec { args: Some(args), ..spec }
     })
 }
 

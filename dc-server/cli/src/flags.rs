@@ -36,9 +36,10 @@ impl Flag {
             name_len += 1;
         }
         let (name, value) = usage.split_at(name_len);
-        match value.is_empty() {
-            true => Self::bool(name, about),
-            false => Self::value(name, value.split_at(1).1, about),
+        if value.is_empty() {
+            Self::bool(name, about)
+        } else {
+            Self::value(name, value.split_at(1).1, about)
         }
     }
 
@@ -333,10 +334,8 @@ pub fn wrap(text: &str, indent: &str) -> String {
 pub fn nearest(known: impl Iterator<Item = &'static str>, name: &str) -> Option<&'static str> {
     // A swapped, missing or additional letter is the most frequent mistake.
     let has_one_mistake = |known| name.len() > 2 && strsim::osa_distance(known, name) == 1;
-    let similarity = |known| match has_one_mistake(known) {
-        true => 1.0,
-        false => strsim::jaro_winkler(known, name),
-    };
+    let similarity =
+        |known| if has_one_mistake(known) { 1.0 } else { strsim::jaro_winkler(known, name) };
     known
         .map(|known| (similarity(known), known))
         .filter(|(similarity, _)| *similarity >= SIMILARITY_MIN)

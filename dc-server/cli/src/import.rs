@@ -99,20 +99,23 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut causeway = Cluster::new("Causeway", call.client()?.into_parts().1);
     let datacenter = call.args.text("datacenter");
     let preflight = runtime.block_on(preflight::check(&mut consul, &mut causeway, datacenter))?;
-    let mode = match call.args.is_set("verify") || call.args.is_set("dry-run") {
-        true => TransferMode::DryRun,
-        false => TransferMode::Write,
+    let mode = if call.args.is_set("verify") || call.args.is_set("dry-run") {
+        TransferMode::DryRun
+    } else {
+        TransferMode::Write
     };
-    let conflicts = match call.args.is_set("overwrite") {
-        true => ConflictPolicy::Overwrite,
-        false => ConflictPolicy::Keep,
+    let conflicts = if call.args.is_set("overwrite") {
+        ConflictPolicy::Overwrite
+    } else {
+        ConflictPolicy::Keep
     };
     let locks = Locks::default();
     let mut transfer = Transfer { consul, causeway, preflight, conflicts, mode, locks };
     runtime.block_on(transfer.begin())?;
-    let result = match call.args.is_set("follow") {
-        true => runtime.block_on(follow::run(call, &mut transfer))?,
-        false => runtime.block_on(transfer.copy_all())?,
+    let result = if call.args.is_set("follow") {
+        runtime.block_on(follow::run(call, &mut transfer))?
+    } else {
+        runtime.block_on(transfer.copy_all())?
     };
     let is_complete = match (mode, call.args.is_set("verify")) {
         (TransferMode::DryRun, true) => {

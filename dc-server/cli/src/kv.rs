@@ -84,9 +84,10 @@ fn keys(call: &mut Invocation<'_>, prefix: &str) -> anyhow::Result<()> {
 }
 
 fn value(call: &Invocation<'_>, pair: &KvEntry) -> anyhow::Result<Vec<u8>> {
-    match call.args.is_set("base64") {
-        true => Ok(pair.base64().as_bytes().to_vec()),
-        false => Ok(wrapped_base64::decode(pair.base64())?),
+    if call.args.is_set("base64") {
+        Ok(pair.base64().as_bytes().to_vec())
+    } else {
+        Ok(wrapped_base64::decode(pair.base64())?)
     }
 }
 
@@ -189,9 +190,10 @@ fn delete(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let key = key_or_prefix(call, recurse)?;
     let cas = strict_cas(call.args)?;
     ensure!(!recurse || cas.is_none(), "Cannot specify both -cas and -recurse!");
-    let (query, failed, deleted) = match recurse {
-        true => (Some(("recurse", "")), "Error! Did not delete prefix", "keys with prefix"),
-        false => (cas.as_deref().map(|index| ("cas", index)), "Error deleting key", "key"),
+    let (query, failed, deleted) = if recurse {
+        (Some(("recurse", "")), "Error! Did not delete prefix", "keys with prefix")
+    } else {
+        (cas.as_deref().map(|index| ("cas", index)), "Error deleting key", "key")
     };
     let is_deleted = call
         .client()?

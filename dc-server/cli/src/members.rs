@@ -39,20 +39,20 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         .map_err(|error| anyhow!("Failed to compile status regexp: {error}"))?;
     let filter = call.filter()?;
     let mut query: Vec<_> = filter.iter().map(|filter| ("filter", filter.as_str())).collect();
-    match call.args.is_set("wan") {
-        true => query.push(("wan", "1")),
-        false => query.push(("segment", call.args.value("segment").unwrap_or("_all"))),
+    if call.args.is_set("wan") {
+        query.push(("wan", "1"))
+    } else {
+        query.push(("segment", call.args.value("segment").unwrap_or("_all")))
     }
     let mut members: Vec<Member> =
         call.client()?.get("/v1/agent/members", &query).read_json("Error retrieving members")?;
     // An agent always lists at least itself.
     if filter.is_none() && members.is_empty() {
-        let hint = match call.args.is_set("wan") {
-            true => {
-                "This agent is not in the WAN pool, only servers are: use -http-addr to send the \
-                 request to one"
-            }
-            false => "No member is visible: the token lacks permission 'node:read'",
+        let hint = if call.args.is_set("wan") {
+            "This agent is not in the WAN pool, only servers are: use -http-addr to send the \
+                             request to one"
+        } else {
+            "No member is visible: the token lacks permission 'node:read'"
         };
         writeln!(call.io.err, "{hint}")?;
     }

@@ -40,12 +40,11 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         [first, second] => (first.clone(), second.clone()),
         _ => bail!(usage_error("One or two node names must be specified")),
     };
-    let (a, b) = match wan {
-        true => {
-            let datacenters = datacenter_coordinates(&mut client)?;
-            (wan_coordinate(&datacenters, &first)?, wan_coordinate(&datacenters, &second)?)
-        }
-        false => (lan_coordinate(&mut client, &first)?, lan_coordinate(&mut client, &second)?),
+    let (a, b) = if wan {
+        let datacenters = datacenter_coordinates(&mut client)?;
+        (wan_coordinate(&datacenters, &first)?, wan_coordinate(&datacenters, &second)?)
+    } else {
+        (lan_coordinate(&mut client, &first)?, lan_coordinate(&mut client, &second)?)
     };
     let millis = a.distance(&b).as_secs_f64() * 1000.0;
     let pool = if wan { "WAN" } else { "LAN" };

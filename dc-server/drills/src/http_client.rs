@@ -67,9 +67,10 @@ impl HttpAnswer {
 
     /// Returns an error with the status and the text unless the status is 2xx.
     pub fn ok(self) -> Result<Self, String> {
-        match self.status.is_success() {
-            true => Ok(self),
-            false => Err(format!("{} {}", self.status.as_u16(), self.text())),
+        if self.status.is_success() {
+            Ok(self)
+        } else {
+            Err(format!("{} {}", self.status.as_u16(), self.text()))
         }
     }
 
@@ -161,9 +162,10 @@ impl HttpClient {
     ) -> Result<HttpAnswer, HttpError> {
         let answer = self.inner.request(request).await.map_err(|error| {
             let reason = root_cause(&error);
-            match error.is_connect() {
-                true => HttpError::Connect { to, reason },
-                false => HttpError::Lost { to, reason },
+            if error.is_connect() {
+                HttpError::Connect { to, reason }
+            } else {
+                HttpError::Lost { to, reason }
             }
         })?;
         let (head, body) = answer.into_parts();

@@ -233,9 +233,10 @@ impl QueryEngine {
         len: usize,
         work: impl FnOnce() -> Result<T, RpcError> + Send + 'static,
     ) -> Result<T, RpcError> {
-        match size::is_large_len(len) {
-            true => self.encoder.run(EncodingQueue::Catalog, authorizer, work).await,
-            false => work(),
+        if size::is_large_len(len) {
+            self.encoder.run(EncodingQueue::Catalog, authorizer, work).await
+        } else {
+            work()
         }
     }
 
@@ -304,14 +305,13 @@ impl QueryEngine {
         let encode = || {
             let source = self.source();
             let body = lookup::body(state, source, lookup, InstanceSample::ALL, &visibility)?;
-            let index = match visibility.shows_all() {
-                true => index,
-                false => {
-                    let subject = AnswerSubject::Lookup(Box::new(lookup.clone()));
-                    // The index of a hidden service or node would reveal that it exists.
-                    let index = state.catalog().last_change();
-                    self.changes.index(subject, &[visibility.view()], version, index, &body)
-                }
+            let index = if visibility.shows_all() {
+                index
+            } else {
+                let subject = AnswerSubject::Lookup(Box::new(lookup.clone()));
+                // The index of a hidden service or node would reveal that it exists.
+                let index = state.catalog().last_change();
+                self.changes.index(subject, &[visibility.view()], version, index, &body)
             };
             Ok::<_, RpcError>(CachedAnswer { index, body, has_hidden: visibility.has_hidden() })
         };
@@ -414,9 +414,10 @@ impl QueryEngine {
         let outcome =
             if result.failures.is_empty() { AnswerOutcome::Found } else { AnswerOutcome::Conflict };
         let visibility = Visibility::new(authorizer, &TXN_RESOURCES);
-        let visible = match visibility.shows_all() {
-            true => Cow::Borrowed(result),
-            false => Cow::Owned(txn::TxnOutcome {
+        let visible = if visibility.shows_all() {
+            Cow::Borrowed(result)
+        } else {
+            Cow::Owned(txn::TxnOutcome {
                 results: result
                     .results
                     .iter()
@@ -424,7 +425,7 @@ impl QueryEngine {
                     .cloned()
                     .collect(),
                 failures: result.failures.clone(),
-            }),
+            })
         };
         let body = json::transaction(&self.home, &visible, freshness);
         let meta = AnswerMeta { filtered: visibility.is_filtered(), ..AnswerMeta::default() };

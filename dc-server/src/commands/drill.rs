@@ -418,9 +418,10 @@ async fn run_drill(
         began: config.now.format(&time::format_description::well_known::Rfc3339)?,
         seed: context.seed,
     };
-    let mut federation = match args.is_set("containers") {
-        false => LocalFederation::start(config)?,
-        true => start_containers(context, &script, config).await?,
+    let mut federation = if args.is_set("containers") {
+        start_containers(context, &script, config).await?
+    } else {
+        LocalFederation::start(config)?
     };
     context.progress.step(&federation.summary());
     let http = HttpClient::new();
@@ -509,9 +510,10 @@ fn relayed(script: &DrillScript, plan: &TopologyPlan) -> RelayScope {
 
 /// Same for containers, whose links can be cut without a relay.
 fn relayed_between_containers(script: &DrillScript, plan: &TopologyPlan) -> RelayScope {
-    match script.faults().any(DrillFault::is_partial) || !plan.links.is_unimpaired() {
-        true => RelayScope::Wan,
-        false => RelayScope::Off,
+    if script.faults().any(DrillFault::is_partial) || !plan.links.is_unimpaired() {
+        RelayScope::Wan
+    } else {
+        RelayScope::Off
     }
 }
 

@@ -163,10 +163,11 @@ fn evaluate(value: &mut SettingValue, host: &[HostAddress]) -> Result<(), (Strin
         SettingValue::TextList(list) if list.iter().any(is_template) => {
             let mut results = Vec::new();
             for text in &*list {
-                match is_template(text) {
+                if is_template(text) {
                     // A template can yield several addresses, or none.
-                    true => results.extend(evaluate(text)?.split_whitespace().map(str::to_owned)),
-                    false => results.push(text.clone()),
+                    results.extend(evaluate(text)?.split_whitespace().map(str::to_owned));
+                } else {
+                    results.push(text.clone());
                 }
             }
             *list = results;

@@ -70,9 +70,10 @@ pub fn agent_directory(data_dir: PathBuf, role: NodeRole) -> PathBuf {
     let is_of_agent = exists(DATA_DIR_LOCK) || exists(FORMAT_FILE);
     // Servers reject it: see [`super::check`].
     let is_rejected = role == NodeRole::Server && CONSUL_LOGS.into_iter().any(exists);
-    match exists(SNAPSHOT) && !is_of_agent && !is_rejected {
-        true => data_dir.join(OWN_DIRECTORY),
-        false => data_dir,
+    if exists(SNAPSHOT) && !is_of_agent && !is_rejected {
+        data_dir.join(OWN_DIRECTORY)
+    } else {
+        data_dir
     }
 }
 
@@ -215,10 +216,8 @@ impl ConsulService {
 impl ConsulTtlStatus {
     /// Consul does not record that a TTL has passed.
     fn convert(self, now: i64) -> (Text, SavedResult) {
-        let status = match self.expires + SWITCH_TIME > now {
-            true => self.status,
-            false => CheckStatus::Critical,
-        };
+        let status =
+            if self.expires + SWITCH_TIME > now { self.status } else { CheckStatus::Critical };
         (self.check_id, SavedResult { status, output: self.output })
     }
 }
@@ -229,9 +228,10 @@ impl ConsulCheck {
         let Some(mut fields) = self.definition else {
             let service = Some(&service_id).filter(|id| !id.is_empty());
             let maintenance = CheckDefinition::maintenance(service, &notes);
-            return match maintenance.id == check_id {
-                true => Ok(CheckDefinition { token: self.token, ..maintenance }),
-                false => Err(FieldError::new("ChkType: required").into()),
+            return if maintenance.id == check_id {
+                Ok(CheckDefinition { token: self.token, ..maintenance })
+            } else {
+                Err(FieldError::new("ChkType: required").into())
             };
         };
         // The client may have omitted them.

@@ -159,9 +159,10 @@ fn acceptor(
         return Ok(None);
     }
     let settings = https::AcceptorConfig {
-        client_auth: match tls.verify_incoming {
-            true => ClientAuthMode::Required,
-            false => ClientAuthMode::Disabled,
+        client_auth: if tls.verify_incoming {
+            ClientAuthMode::Required
+        } else {
+            ClientAuthMode::Disabled
         },
         min_version: tls.min_version,
         handshake_timeout: config.limits.https_handshake_timeout,

@@ -94,9 +94,8 @@ fn check_address(addr: SocketAddr, protocol: Protocol) -> Result<(), String> {
 /// Checks whether this account can write where the configuration says.
 fn directories(config: &AgentConfig) -> Vec<String> {
     // The log file can be a directory.
-    let place_of = |file: &PathBuf| match file.is_dir() {
-        true => Some(file.clone()),
-        false => file.parent().map(Path::to_owned),
+    let place_of = |file: &PathBuf| {
+        if file.is_dir() { Some(file.clone()) } else { file.parent().map(Path::to_owned) }
     };
     let log = config.log.file.as_ref().and_then(|file| place_of(&file.path));
     let data_dir = config.data_dir.as_ref();

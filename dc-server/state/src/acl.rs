@@ -205,9 +205,10 @@ impl AclTable {
 
     /// Refuses a record that does not fit.
     pub fn check_capacity(&self, definition: &AclDefinition) -> Result<(), RpcError> {
-        match is_local(definition) {
-            true => self.local.check_capacity(definition),
-            false => self.global.check_capacity(definition),
+        if is_local(definition) {
+            self.local.check_capacity(definition)
+        } else {
+            self.global.check_capacity(definition)
         }
     }
 

@@ -110,9 +110,10 @@ impl FailoverTable {
     ) {
         for (service, failover) in changes {
             touched.failovers.push(service.clone());
-            match failover.target.is_empty() {
-                true => drop(self.services.remove(&service)),
-                false => self.restore((service, StoredFailover { failover, modify_index: index })),
+            if failover.target.is_empty() {
+                drop(self.services.remove(&service))
+            } else {
+                self.restore((service, StoredFailover { failover, modify_index: index }))
             }
         }
     }

@@ -197,18 +197,16 @@ impl ReplicatedState {
         touched: &mut ChangeSet,
     ) -> Result<(), LockFailure> {
         check_session_id(&session)?;
-        match self.kv.release(index, key.into(), (value, flags), &session, touched) {
-            true => Ok(()),
-            false => Err(LockFailure::NotHeld),
+        if self.kv.release(index, key.into(), (value, flags), &session, touched) {
+            Ok(())
+        } else {
+            Err(LockFailure::NotHeld)
         }
     }
 }
 
 fn check_session_id(id: &Text) -> Result<(), LockFailure> {
-    match id.is_empty() {
-        true => Err(LockFailure::Session("missing session".to_owned())),
-        false => Ok(()),
-    }
+    if id.is_empty() { Err(LockFailure::Session("missing session".to_owned())) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -74,9 +74,10 @@ impl ReplicatedState {
         // An older version, with other rules, has accepted this query.
         let Some(definition) = definition else { return ApplyResult::Nothing };
         let session = definition.session();
-        let set = match session.is_empty() || self.sessions.get(session).is_some() {
-            true => self.queries.set(index, id, definition, new, touched),
-            false => Err(WriteRejection::conflict(format!("invalid session {session:?}"))),
+        let set = if session.is_empty() || self.sessions.get(session).is_some() {
+            self.queries.set(index, id, definition, new, touched)
+        } else {
+            Err(WriteRejection::conflict(format!("invalid session {session:?}")))
         };
         apply_result(set)
     }
@@ -118,11 +119,12 @@ impl PreparedQueryTable {
         definition: &PreparedQueryDefinition,
     ) -> Result<(), RpcError> {
         let replaced = self.get(id).map_or(0, |entry| len(&entry.definition));
-        match self.bytes - replaced + len(definition) > BYTES_MAX {
-            false => Ok(()),
-            true => Err(RpcError::TooLarge(format!(
+        if self.bytes - replaced + len(definition) > BYTES_MAX {
+            Err(RpcError::TooLarge(format!(
                 "too many prepared queries: together they may have at most {BYTES_MAX} bytes"
-            ))),
+            )))
+        } else {
+            Ok(())
         }
     }
 

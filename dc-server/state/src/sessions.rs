@@ -133,11 +133,12 @@ impl SessionTable {
 
     /// Refuses a session that does not fit.
     pub fn check_capacity(&self, definition: &SessionDefinition) -> Result<(), RpcError> {
-        match self.bytes + len(definition) > BYTES_MAX {
-            false => Ok(()),
-            true => Err(RpcError::TooLarge(format!(
+        if self.bytes + len(definition) > BYTES_MAX {
+            Err(RpcError::TooLarge(format!(
                 "too many sessions: together they may have at most {BYTES_MAX} bytes"
-            ))),
+            )))
+        } else {
+            Ok(())
         }
     }
 

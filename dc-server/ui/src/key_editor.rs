@@ -172,10 +172,8 @@ fn value_fields(form: &ValueForm, error: Option<&FormError>) -> Markup {
 pub(crate) async fn change(cx: &Context<'_>, dc: &str, key: &str) -> Result<Outcome, PageError> {
     let mut form = KeyForm::from_fields(&cx.request.form);
     let is_deletion = cx.request.form.get("action") == "delete";
-    let changed = match is_deletion {
-        true => delete(cx, dc, key, &form).await,
-        false => save(cx, dc, key, &form).await,
-    };
+    let changed =
+        if is_deletion { delete(cx, dc, key, &form).await } else { save(cx, dc, key, &form).await };
     let refusal = match changed {
         Ok(()) if is_deletion => {
             let parent = keys::branch_url(cx, dc, keys::parent(key));

@@ -93,9 +93,10 @@ impl ValueForm {
     }
 
     fn encoded(&self) -> Vec<u8> {
-        match self.crlf {
-            true => self.text.replace('\n', "\r\n").into_bytes(),
-            false => self.text.clone().into_bytes(),
+        if self.crlf {
+            self.text.replace('\n', "\r\n").into_bytes()
+        } else {
+            self.text.clone().into_bytes()
         }
     }
 }

@@ -33,9 +33,12 @@ impl KeyPath {
             return Self::Edit(request.query.get("key").to_owned());
         }
         let path = decode(request.path.splitn(3, '/').nth(2).unwrap_or_default());
-        let prefix = |path: &str| match request.query.has("prefix") {
-            true => request.query.get("prefix").to_owned(),
-            false => path.to_owned(),
+        let prefix = |path: &str| {
+            if request.query.has("prefix") {
+                request.query.get("prefix").to_owned()
+            } else {
+                path.to_owned()
+            }
         };
         if path.is_empty() || path.ends_with('/') {
             return Self::Branch(prefix(&path));
@@ -55,24 +58,23 @@ fn root(cx: &Context<'_>, dc: &str) -> Url {
 
 /// Returns the URL of a single key.
 pub(crate) fn key_url(cx: &Context<'_>, dc: &str, key: &str) -> Url {
-    match key.ends_with('/') || is_fragile(key) {
-        true => root(cx, dc).name("edit").with("key", key),
-        false => root(cx, dc).key(key).name("edit"),
+    if key.ends_with('/') || is_fragile(key) {
+        root(cx, dc).name("edit").with("key", key)
+    } else {
+        root(cx, dc).key(key).name("edit")
     }
 }
 
 /// Returns the URL of the keys below a prefix.
 pub(crate) fn branch_url(cx: &Context<'_>, dc: &str, prefix: &str) -> Url {
-    match is_fragile(prefix) {
-        true => root(cx, dc).with("prefix", prefix),
-        false => root(cx, dc).key(prefix),
-    }
+    if is_fragile(prefix) { root(cx, dc).with("prefix", prefix) } else { root(cx, dc).key(prefix) }
 }
 
 pub(crate) fn create_url(cx: &Context<'_>, dc: &str, prefix: &str) -> Url {
-    match is_fragile(prefix) {
-        true => root(cx, dc).name("create").with("prefix", prefix),
-        false => root(cx, dc).key(prefix).name("create"),
+    if is_fragile(prefix) {
+        root(cx, dc).name("create").with("prefix", prefix)
+    } else {
+        root(cx, dc).key(prefix).name("create")
     }
 }
 

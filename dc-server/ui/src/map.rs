@@ -74,9 +74,10 @@ pub(crate) fn draw(label: &str, cards: &[Card<'_>], lines: &[Line]) -> Markup {
     let line_count = cards.iter().map(|card| card.lines.len()).max().unwrap_or_default();
     let height = TITLE_HEIGHT + LINE_HEIGHT * line_count as f64 + 8.0;
     let half = SvgPoint { x: CARD_HALF, y: height / 2.0 };
-    let centres = match has_lines(cards.len()) {
-        true => card_centres(cards.len()),
-        false => grid_centres(cards.len(), half),
+    let centres = if has_lines(cards.len()) {
+        card_centres(cards.len())
+    } else {
+        grid_centres(cards.len(), half)
     };
     let width =
         2.0 * (centres.iter().map(|centre| centre.x.abs()).fold(0.0, f64::max) + half.x + MARGIN);

@@ -51,9 +51,10 @@ pub(crate) async fn respond(
         if !is_known || page.updates == Updates::Never {
             let response = document::respond(page.status, document::render(&cx, &page).await);
             // What the last change has done is shown once.
-            return match request.cookie(Cookie::Done).is_empty() {
-                true => response,
-                false => request.with_cookie(response, &config.root, Cookie::Done, ""),
+            return if request.cookie(Cookie::Done).is_empty() {
+                response
+            } else {
+                request.with_cookie(response, &config.root, Cookie::Done, "")
             };
         }
         if Instant::now() >= deadline {

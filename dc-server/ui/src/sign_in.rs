@@ -27,9 +27,10 @@ async fn form(cx: &Context<'_>, next: &str, error: Option<FormError>) -> Page {
         let content = html! { h1 { "Sign in" } p { "ACLs are disabled, so no token is needed." } };
         return Page::new(Section::SignIn, "Sign in", content);
     }
-    let own: Option<Value> = match cx.request.token().is_empty() {
-        true => None,
-        false => cx.api.find(Url::new("/v1/acl/token/self")).await.unwrap_or_default(),
+    let own: Option<Value> = if cx.request.token().is_empty() {
+        None
+    } else {
+        cx.api.find(Url::new("/v1/acl/token/self")).await.unwrap_or_default()
     };
     let error = error.as_ref();
     let content = html! {

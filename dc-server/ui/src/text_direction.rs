@@ -17,9 +17,10 @@ pub(crate) fn escape_marks(page: String) -> String {
     let mut is_input = false;
     for part in page.split_inclusive('>') {
         let (text, tag) = part.split_at(part.rfind('<').unwrap_or(part.len()));
-        match is_input {
-            true => escaped.push_str(text),
-            false => escaped.push_str(&escape_except(text, &KEPT)),
+        if is_input {
+            escaped.push_str(text)
+        } else {
+            escaped.push_str(&escape_except(text, &KEPT))
         }
         escaped.push_str(tag);
         is_input = tag.starts_with("<textarea");

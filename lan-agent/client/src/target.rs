@@ -132,9 +132,10 @@ impl AgentAddress {
                 "bad address {text:?}: expected host:port, http://host:port, https://host:port or unix:///path"
             );
         }
-        Ok(match tls {
-            true => Self::Https(with_port(addr, HTTPS_PORT)),
-            false => Self::Http(with_port(addr, HTTP_PORT)),
+        Ok(if tls {
+            Self::Https(with_port(addr, HTTPS_PORT))
+        } else {
+            Self::Http(with_port(addr, HTTP_PORT))
         })
     }
 }
@@ -195,11 +196,10 @@ fn bool_setting(setting: SettingLookup<'_>, variable: &str) -> anyhow::Result<Op
 }
 
 fn tls_error(error: &io::Error) -> anyhow::Error {
-    match is_for_another_name(error) {
-        true => {
-            anyhow!("tls: {error}: use one of these names in the address or in -tls-server-name")
-        }
-        false => anyhow!("tls: {error}"),
+    if is_for_another_name(error) {
+        anyhow!("tls: {error}: use one of these names in the address or in -tls-server-name")
+    } else {
+        anyhow!("tls: {error}")
     }
 }
 

@@ -130,9 +130,10 @@ async fn run(
     };
     // Do not wait for the end of the pipe: remaining processes may keep it open.
     drain(&pipe, &mut output);
-    match status.success() {
-        true => Ok(output.text()),
-        false => Err(HandlerError::Failed { status, output: output.text() }),
+    if status.success() {
+        Ok(output.text())
+    } else {
+        Err(HandlerError::Failed { status, output: output.text() })
     }
 }
 

@@ -201,8 +201,9 @@ fn run(args: &[&str], input: &str) -> Result<(), String> {
     let _read = pipe.write_all(input.as_bytes());
     drop(pipe);
     let output = child.wait_with_output().map_err(|error| failure(error.to_string()))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(failure(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(failure(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
     }
 }

@@ -194,15 +194,13 @@ fn five_datacenters_agree_on_membership_after_faults_stop() {
                     ServerId { dc: rng.random_range(1..=5), number: rng.random_range(2..=3) };
                 let (one, other) = (rng.random_range(1..=5), rng.random_range(1..=5));
                 federation.kill(server);
-                match rng.random_bool(0.5) {
-                    true => federation
+                if rng.random_bool(0.5) {
+                    federation.network.links().cut(&federation.hosts(one), &federation.hosts(other))
+                } else {
+                    federation
                         .network
                         .links()
-                        .cut(&federation.hosts(one), &federation.hosts(other)),
-                    false => federation
-                        .network
-                        .links()
-                        .cut_one_way(&federation.hosts(one), &federation.hosts(other)),
+                        .cut_one_way(&federation.hosts(one), &federation.hosts(other))
                 }
                 tokio::time::sleep(Duration::from_secs(rng.random_range(2..12))).await;
                 federation.start(server);

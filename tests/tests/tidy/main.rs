@@ -441,9 +441,10 @@ fn top_level_contains_only_known_files() {
         if is_ignored(&name) || name.starts_with('.') {
             continue;
         }
-        let known = match entry.path().is_dir() {
-            true => dirs.contains(&name.as_str()),
-            false => TOP_FILES.contains(&name.as_str()),
+        let known = if entry.path().is_dir() {
+            dirs.contains(&name.as_str())
+        } else {
+            TOP_FILES.contains(&name.as_str())
         };
         if !known {
             violations.push(format!(

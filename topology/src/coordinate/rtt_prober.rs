@@ -165,12 +165,11 @@ impl RttProber {
         }
         let neighbour =
             VivaldiNeighbour { addr, samples: Vec::with_capacity(SAMPLES_PER_NEIGHBOUR) };
-        match self.neighbours.len() < NEIGHBOURS_MAX {
-            true => self.neighbours.push(neighbour),
-            false => {
-                let index = self.rng.random_range(0..NEIGHBOURS_MAX);
-                self.neighbours[index] = neighbour;
-            }
+        if self.neighbours.len() < NEIGHBOURS_MAX {
+            self.neighbours.push(neighbour)
+        } else {
+            let index = self.rng.random_range(0..NEIGHBOURS_MAX);
+            self.neighbours[index] = neighbour;
         }
         addr
     }

@@ -97,14 +97,10 @@ fn link_list(plan: &TopologyPlan) -> String {
 
 fn directions(link: &MapLink<'_>) -> Vec<(String, LinkQuality)> {
     let MapLink { one, other, forward, backward } = link;
-    match forward == backward {
-        true => vec![(format!("{one} ◀─▶ {other}"), *forward)],
-        false => {
-            vec![
-                (format!("{one} ──▶ {other}"), *forward),
-                (format!("{other} ──▶ {one}"), *backward),
-            ]
-        }
+    if forward == backward {
+        vec![(format!("{one} ◀─▶ {other}"), *forward)]
+    } else {
+        vec![(format!("{one} ──▶ {other}"), *forward), (format!("{other} ──▶ {one}"), *backward)]
     }
 }
 

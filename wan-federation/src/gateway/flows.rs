@@ -223,9 +223,12 @@ impl Flows {
 
     /// Removes expired flows, handshakes and sources.
     pub fn expire(&mut self, now: Duration) {
-        let is_over = |(_, flow): &(&FlowId, &Flow)| match flow.verified {
-            true => now.saturating_sub(flow.last_received) > SILENT_MAX,
-            false => now.saturating_sub(flow.opened) > UNVERIFIED_MAX,
+        let is_over = |(_, flow): &(&FlowId, &Flow)| {
+            if flow.verified {
+                now.saturating_sub(flow.last_received) > SILENT_MAX
+            } else {
+                now.saturating_sub(flow.opened) > UNVERIFIED_MAX
+            }
         };
         let over: Vec<FlowId> = self.flows.iter().filter(is_over).map(|(id, _)| *id).collect();
         for flow in over {

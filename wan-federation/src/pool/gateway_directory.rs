@@ -57,9 +57,10 @@ fn parse_tag(profile: &MemberProfile) -> Option<Vec<String>> {
 /// Returns the address of a local server in the WAN pool, and its real WAN address.
 pub(crate) fn pool_addr(server: &MemberProfile) -> Option<(SocketAddr, SocketAddr)> {
     let wan = server.wan?;
-    match server.tags.contains_key(gateway::GATEWAYS_TAG) {
-        true => Some((gateway::virtual_addr(&server.dc, &server.name, wan.port()), wan)),
-        false => Some((wan, wan)),
+    if server.tags.contains_key(gateway::GATEWAYS_TAG) {
+        Some((gateway::virtual_addr(&server.dc, &server.name, wan.port()), wan))
+    } else {
+        Some((wan, wan))
     }
 }
 
@@ -184,9 +185,10 @@ mod tests {
     fn profile(dc: &str, name: &str, gateways: &[&str]) -> MemberProfile {
         let (dc, name): (Datacenter, NodeName) = (dc.parse().unwrap(), name.parse().unwrap());
         let gateways: Vec<String> = gateways.iter().map(|it| (*it).to_owned()).collect();
-        let addr = match gateways.is_empty() {
-            true => "10.0.0.9:8302".parse().unwrap(),
-            false => gateway::virtual_addr(&dc, &name, 8302),
+        let addr = if gateways.is_empty() {
+            "10.0.0.9:8302".parse().unwrap()
+        } else {
+            gateway::virtual_addr(&dc, &name, 8302)
         };
         let tags = (!gateways.is_empty())
             .then(|| (gateway::GATEWAYS_TAG.to_owned(), format_tag(&gateways)))

@@ -278,9 +278,10 @@ mod tests {
             leader: bool,
             spread: u64,
         ) {
-            let consistency = match leader {
-                true => EnvelopeConsistency::Leader,
-                false => EnvelopeConsistency::Any,
+            let consistency = if leader {
+                EnvelopeConsistency::Leader
+                } else {
+                EnvelopeConsistency::Any
             };
             let ranked = rank(&candidates, consistency, spread);
             prop_assert_eq!(ranked.is_empty(), candidates.is_empty());

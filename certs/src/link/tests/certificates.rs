@@ -112,9 +112,10 @@ async fn renewing_certificates_in_time_keeps_connections() {
     let lifetime = Duration::from_secs(300);
     let renewed = || (bundle(&ca, &a, &[&ca]), bundle(&ca, &b, &[&ca]));
     for dialler_ends in [true, false] {
-        let (of_a, of_b) = match dialler_ends {
-            true => (ending_in(&ca, &a, lifetime), renewed().1),
-            false => (renewed().0, ending_in(&ca, &b, lifetime)),
+        let (of_a, of_b) = if dialler_ends {
+            (ending_in(&ca, &a, lifetime), renewed().1)
+        } else {
+            (renewed().0, ending_in(&ca, &b, lifetime))
         };
         let (one, two) = two(&network, of_a, of_b);
         let began = Instant::now();
@@ -122,9 +123,10 @@ async fn renewing_certificates_in_time_keeps_connections() {
         one.endpoint.connect(&two.target());
         let up = one.path_when(peer_addr, PeerPath::is_up).await;
         sleep(lifetime / 4).await;
-        match dialler_ends {
-            true => one.keys.replace(renewed().0).unwrap(),
-            false => two.keys.replace(renewed().1).unwrap(),
+        if dialler_ends {
+            one.keys.replace(renewed().0).unwrap()
+        } else {
+            two.keys.replace(renewed().1).unwrap()
         };
         let hanging = async {
             // Pending calls continue when the connection is renewed.

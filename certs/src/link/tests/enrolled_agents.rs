@@ -39,9 +39,10 @@ impl EnrolmentPolicy for SecretPolicy {
         let is_allowed =
             claim.binding.verify(b"secret", &claim.credentials) && claim.node.as_str() != "denied";
         Box::pin(async move {
-            match is_allowed {
-                true => Ok(Bytes::from_static(b"settings")),
-                false => Err(format!("permission denied for {}", claim.node)),
+            if is_allowed {
+                Ok(Bytes::from_static(b"settings"))
+            } else {
+                Err(format!("permission denied for {}", claim.node))
             }
         })
     }

@@ -193,9 +193,10 @@ fn print_saved(call: &mut Invocation<'_>, kind: &RecordKind, record: &Value) -> 
 
 fn read(call: &mut Invocation<'_>, kind: &RecordKind) -> anyhow::Result<()> {
     let mut client = call.client()?;
-    let selection = match call.args.is_set("self") {
-        true => Selection::Id("self".to_owned()),
-        false => lookup::select(&mut client, kind, call.args)?,
+    let selection = if call.args.is_set("self") {
+        Selection::Id("self".to_owned())
+    } else {
+        lookup::select(&mut client, kind, call.args)?
     };
     if call.args.is_set("expanded") {
         let record = lookup::read(&mut client, kind, &selection, &[("expanded", "true")])?;

@@ -198,10 +198,7 @@ impl List {
         update: ListUpdate,
         record: &mut Map<String, Value>,
     ) -> anyhow::Result<()> {
-        let plain = match args.is_set(self.merge) {
-            true => ListUpdate::Append,
-            false => update,
-        };
+        let plain = if args.is_set(self.merge) { ListUpdate::Append } else { update };
         let (mut append, mut replace) = (Vec::new(), Vec::new());
         for flag in self.flags {
             for (name, update) in [

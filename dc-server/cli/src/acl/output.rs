@@ -27,9 +27,10 @@ pub(super) fn print(
     kind: &RecordKind,
     record: &Value,
 ) -> anyhow::Result<()> {
-    match call.wants_json()? {
-        true => call.print_indented(record, JSON_INDENT),
-        false => call.print(details(kind, record, call.args.is_set("meta")).join("\n")),
+    if call.wants_json()? {
+        call.print_indented(record, JSON_INDENT)
+    } else {
+        call.print(details(kind, record, call.args.is_set("meta")).join("\n"))
     }
 }
 

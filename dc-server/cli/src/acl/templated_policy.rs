@@ -63,9 +63,10 @@ fn list(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         .read_json("Error listing templated policies")?;
     let mut names: Vec<&String> = policies.keys().collect();
     names.sort();
-    match call.wants_json()? {
-        true => call.print_indented(&policies, JSON_INDENT),
-        false => call.print(names.into_iter().cloned().collect::<Vec<_>>().join("\n")),
+    if call.wants_json()? {
+        call.print_indented(&policies, JSON_INDENT)
+    } else {
+        call.print(names.into_iter().cloned().collect::<Vec<_>>().join("\n"))
     }
 }
 
@@ -85,9 +86,10 @@ fn read(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     let schema = text(&policy, "Schema").trim();
     let variables = variables(schema);
-    lines.push(match variables.is_empty() {
-        true => "Input variables: None".to_owned(),
-        false => "Input variables:".to_owned(),
+    lines.push(if variables.is_empty() {
+        "Input variables: None".to_owned()
+    } else {
+        "Input variables:".to_owned()
     });
     let mut example = format!("\t{} acl token create -templated-policy {name}", call.program);
     for (name, description) in variables {

@@ -98,10 +98,7 @@ impl NodeResult {
     }
 
     fn print_rest(&mut self, node: &str, out: &mut dyn Write) -> io::Result<()> {
-        match self.line.is_empty() {
-            true => Ok(()),
-            false => self.print_lines(node, b"\n", out),
-        }
+        if self.line.is_empty() { Ok(()) } else { self.print_lines(node, b"\n", out) }
     }
 }
 

@@ -8,10 +8,7 @@ use anyhow::Context;
 use hyper::StatusCode;
 use serde_json::Value;
 
-use super::{
-    cluster::Cluster,
-    record::Record,
-};
+use super::{cluster::Cluster, record::Record};
 
 /// Maximum number of names at the top. With more of them, one request for all keys is faster.
 const NAMES_MAX: usize = 100;

@@ -128,8 +128,8 @@ async fn session_ids(cluster: &mut Cluster) -> anyhow::Result<BTreeSet<String>> 
 
 #[cfg(test)]
 mod tests {
-    use api::rpc::session::SessionDefinition;
     use answers::kv::KvEntry;
+    use api::rpc::session::SessionDefinition;
     use serde_json::json;
 
     use super::*;

@@ -89,10 +89,7 @@ pub(super) fn comparison(result: &TransferResult, notes: &[String]) -> String {
     let text = table::format(&result.kinds, &columns)
         + &section("Different; an import would:", &lines(result, changes))
         + &findings(result, notes);
-    match result.is_complete() {
-        true => text + "\n\nCauseway has all records of Consul.",
-        false => text,
-    }
+    if result.is_complete() { text + "\n\nCauseway has all records of Consul." } else { text }
 }
 
 fn findings(result: &TransferResult, notes: &[String]) -> String {
@@ -113,10 +110,7 @@ fn lines(result: &TransferResult, of: fn(RecordKind, &KindReport) -> Vec<String>
 }
 
 fn section(title: &str, lines: &[String]) -> String {
-    match lines.is_empty() {
-        true => String::new(),
-        false => format!("\n\n{title}\n  {}", lines.join("\n  ")),
-    }
+    if lines.is_empty() { String::new() } else { format!("\n\n{title}\n  {}", lines.join("\n  ")) }
 }
 
 fn reasons(kind: RecordKind, records: &[Unsupported]) -> Vec<String> {

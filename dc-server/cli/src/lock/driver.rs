@@ -92,9 +92,10 @@ impl Driver<'_> {
                     self.finish_program(status).await;
                     engine.on_child_exit(Instant::now())
                 }
-                signal = signals.next() => match self.forward(signal) {
-                    true => engine.on_shutdown(Instant::now()),
-                    false => Vec::new(),
+                signal = signals.next() => if self.forward(signal) {
+                    engine.on_shutdown(Instant::now())
+                    } else {
+                    Vec::new()
                 },
             };
         }

@@ -114,9 +114,10 @@ impl LockRequest {
             return Ok(response);
         }
         let message = response.error().to_string();
-        Err(match status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
-            true => RequestError::Temporary(message),
-            false => RequestError::Permanent(message),
+        Err(if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+            RequestError::Temporary(message)
+        } else {
+            RequestError::Permanent(message)
         })
     }
 

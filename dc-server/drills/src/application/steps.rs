@@ -203,7 +203,9 @@ fn names_a_node(fault: &DrillFault) -> bool {
 fn check(step: &DrillStep, layout: &ApplicationLayout) -> Result<(), SkipReason> {
     let state = match step {
         DrillStep::Run(_) | DrillStep::Inject(_) | DrillStep::Recover(_) => return Ok(()),
-        DrillStep::Promote { .. } => return Err(SkipReason::Other("the drill could not undo it".to_owned())),
+        DrillStep::Promote { .. } => {
+            return Err(SkipReason::Other("the drill could not undo it".to_owned()));
+        }
         DrillStep::Observe(_) => return Err(SkipReason::NeedsClients),
         DrillStep::Expect(expectation) => &expectation.state,
     };

@@ -158,9 +158,10 @@ fn describe(longest: &Outage, all: &[Outage], history: &DrillHistory) -> String 
         };
         text += &format!(", from {delay}\"{}\"", fault.what);
     }
-    text += &match failed < attempts {
-        true => format!(". In that time, {failed} of {attempts} attempts failed."),
-        false => ".".to_owned(),
+    text += &if failed < attempts {
+        format!(". In that time, {failed} of {attempts} attempts failed.")
+    } else {
+        ".".to_owned()
     };
     if !has_ended {
         text += " It was still failing at the end of the drill.";

@@ -184,9 +184,10 @@ impl LiveStatus {
         let observations =
             observed.iter().filter(|((server, subject), _)| subject == of && counts(server));
         latest_or_missing(observations.map(|((server, _), (since, health))| {
-            match accepted.contains(health) {
-                true => Ok(*since),
-                false => Err(format!("{of} is {health} according to {server}")),
+            if accepted.contains(health) {
+                Ok(*since)
+            } else {
+                Err(format!("{of} is {health} according to {server}"))
             }
         }))
     }

@@ -114,10 +114,7 @@ impl DrillTargets {
     /// Returns the agents that accept requests for a datacenter: its own, or all if it has no
     /// accessible agent.
     pub fn agents_serving(&self, dc: &Datacenter) -> Vec<Arc<AgentEndpoint>> {
-        match self.indirect.contains(dc) {
-            true => self.agents.clone(),
-            false => self.agents_in(dc),
-        }
+        if self.indirect.contains(dc) { self.agents.clone() } else { self.agents_in(dc) }
     }
 }
 

@@ -125,11 +125,11 @@ impl CertificateIssuer {
     fn ensure_certificate(&self, node: &NodeLayout) -> Result<NodeTlsFiles, ProcessesError> {
         let files = self.files(node);
         let previous = fs::read_to_string(&files.cert).ok().filter(|_| self.may_have_issued);
-        match previous.is_some_and(|previous| is_long_lived(&previous, self.now))
-            && files.key.exists()
+        if previous.is_some_and(|previous| is_long_lived(&previous, self.now)) && files.key.exists()
         {
-            true => Ok(files),
-            false => self.issue(node),
+            Ok(files)
+        } else {
+            self.issue(node)
         }
     }
 

@@ -99,9 +99,10 @@ const APPLICATION_FAULT: FaultKind = FaultKind {
     effect: FaultEffect::None,
     lookups: LookupEffect::Brief,
     needs_processes: true,
-    check: |config| match config.plan.has_callers {
-        true => Ok(()),
-        false => {
+    check: |config| {
+        if config.plan.has_callers {
+            Ok(())
+        } else {
             Err("faults of applications need callers: set callers = true in the drill".to_owned())
         }
     },

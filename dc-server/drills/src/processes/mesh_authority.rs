@@ -36,9 +36,10 @@ pub async fn rotate(http: &HttpClient, layout: &FederationLayout) -> Result<(), 
     let rotation = async {
         let before = active_root(http, agent).await?;
         ensure_success(http.put(agent, "/v1/federation/mesh/rotate-ca", "", ANSWER_TIMEOUT).await)?;
-        match active_root(http, agent).await? == before {
-            true => Err("the old root is still active".to_owned()),
-            false => Ok(()),
+        if active_root(http, agent).await? == before {
+            Err("the old root is still active".to_owned())
+        } else {
+            Ok(())
         }
     };
     rotation.await.map_err(|reason| ProcessesError::MeshRoot { reason })

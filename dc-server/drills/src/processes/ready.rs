@@ -115,10 +115,13 @@ async fn missing_service(
     layout: &FederationLayout,
     node: &NodeLayout,
 ) -> Option<String> {
-    let is_found = |service: &&PlannedService| match service.datacenters.contains(&node.dc) {
-        // Client agents may be answered by a server that is behind its leader.
-        true => node.role == NodeRole::Server,
-        false => service.failover != PlannedFailover::None,
+    let is_found = |service: &&PlannedService| {
+        if service.datacenters.contains(&node.dc) {
+            // Client agents may be answered by a server that is behind its leader.
+            node.role == NodeRole::Server
+        } else {
+            service.failover != PlannedFailover::None
+        }
     };
     for PlannedService { name, .. } in layout.services.iter().filter(is_found) {
         let path = format!("/v1/health/service/{name}?passing&stale");

@@ -34,9 +34,10 @@ impl EventGroup<'_> {
 
     /// Returns the description, with the time of the last event if the group lasts.
     pub(super) fn text(&self) -> String {
-        match self.to_seconds - self.from_seconds >= SPREAD_MIN_SECONDS {
-            false => self.what.to_owned(),
-            true => format!("{} (last at {:.3})", self.what, self.to_seconds),
+        if self.to_seconds - self.from_seconds >= SPREAD_MIN_SECONDS {
+            format!("{} (last at {:.3})", self.what, self.to_seconds)
+        } else {
+            self.what.to_owned()
         }
     }
 }

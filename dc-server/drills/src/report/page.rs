@@ -98,9 +98,10 @@ fn head(report: &DrillReport) -> Markup {
 
 /// An icon that can be recognised without colours.
 fn result_icon(met: bool) -> Markup {
-    let (class, path) = match met {
-        true => ("mark pass", "M6 12.5l4 4 8-9"),
-        false => ("mark fail", "M7.5 7.5l9 9M16.5 7.5l-9 9"),
+    let (class, path) = if met {
+        ("mark pass", "M6 12.5l4 4 8-9")
+    } else {
+        ("mark fail", "M7.5 7.5l9 9M16.5 7.5l-9 9")
     };
     html! {
         svg class=(class) viewBox="0 0 24 24" aria-hidden="true" {

@@ -194,9 +194,10 @@ fn cell(buckets: &[TimeBucket]) -> (usize, TextStyle, String) {
         rate if rate > 0.0 && rate < 1.0 => "<1".to_owned(),
         rate => format!("{rate:.0}"),
     };
-    let (style, text) = match errors > 0.0 {
-        true => (TextStyle::Bad, format!("{}/{}", number(answers), number(errors))),
-        false => (TextStyle::Plain, number(answers)),
+    let (style, text) = if errors > 0.0 {
+        (TextStyle::Bad, format!("{}/{}", number(answers), number(errors)))
+    } else {
+        (TextStyle::Plain, number(answers))
     };
     (10, style, format!("{text:>10}"))
 }

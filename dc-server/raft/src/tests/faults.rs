@@ -202,9 +202,10 @@ impl Disk for SnapshotFailingDisk {
     }
 
     fn append(&self, name: &str, offset: u64, data: Bytes) -> SendFuture<io::Result<()>> {
-        match self.fails.load(Ordering::Relaxed) {
-            true => Box::pin(ready(Err((self.failure)()))),
-            false => self.disk.append(name, offset, data),
+        if self.fails.load(Ordering::Relaxed) {
+            Box::pin(ready(Err((self.failure)())))
+        } else {
+            self.disk.append(name, offset, data)
         }
     }
 

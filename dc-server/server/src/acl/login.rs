@@ -147,9 +147,10 @@ impl LoginRequest {
     /// Returns the description of the token, like Consul's.
     fn description(&self) -> String {
         const PREFIX: &str = "token created via login";
-        match self.meta.is_empty() {
-            true => PREFIX.to_owned(),
-            false => format!("{PREFIX}: {}", json!(self.meta)),
+        if self.meta.is_empty() {
+            PREFIX.to_owned()
+        } else {
+            format!("{PREFIX}: {}", json!(self.meta))
         }
     }
 }

@@ -35,8 +35,8 @@ impl AclMaintenance {
         let mut was_refused = false;
         loop {
             let is_leader = leadership.borrow_and_update().role == RaftRole::Leader;
-            let pause = match is_leader {
-                true => match self.maintain().await {
+            let pause = if is_leader {
+                match self.maintain().await {
                     Ok(()) => {
                         was_refused = false;
                         INTERVAL
@@ -52,8 +52,9 @@ impl AclMaintenance {
                         debug!(%error, "could not update ACL tokens, retrying");
                         RETRY_INTERVAL
                     }
-                },
-                false => INTERVAL,
+                }
+            } else {
+                INTERVAL
             };
             if let Ok(Err(_)) = timeout(pause, leadership.changed()).await {
                 return;

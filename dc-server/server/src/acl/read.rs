@@ -178,10 +178,7 @@ fn token(
     indexes: (u64, u64),
     cx: ReadContext<'_>,
 ) -> Map<String, Value> {
-    let secret_id = match cx.sees_secrets {
-        true => token.secret_id.clone(),
-        false => Secret::new(HIDDEN),
-    };
+    let secret_id = if cx.sees_secrets { token.secret_id.clone() } else { Secret::new(HIDDEN) };
     let grants = with_policy_names(table, &token.grants);
     let roles = with_names(table, AclKind::Role, &token.roles);
     let hashed = Token { secret_id: Secret::default(), ..token.clone() };

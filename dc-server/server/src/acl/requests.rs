@@ -223,9 +223,10 @@ impl AclRequests {
     }
 
     fn require_acl_enabled(&self) -> Result<(), RpcError> {
-        match self.context.acl.settings().enabled {
-            true => Ok(()),
-            false => Err(RpcError::Failed("ACL support disabled".to_owned())),
+        if self.context.acl.settings().enabled {
+            Ok(())
+        } else {
+            Err(RpcError::Failed("ACL support disabled".to_owned()))
         }
     }
 }

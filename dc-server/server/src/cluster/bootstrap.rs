@@ -60,9 +60,10 @@ pub fn plan(me: u64, expect: usize, pool: &BTreeMap<u64, LanServer>) -> Bootstra
         return BootstrapStep::Wait { missing };
     }
     let has_sites = expect >= SITES_MIN && candidates().any(|server| server.node.site.is_some());
-    let voters = match has_sites {
-        true => voters_in_sites(&Vec::from_iter(candidates()), expect),
-        false => Ok(candidates().map(|server| server.id).take(expect).collect_set()),
+    let voters = if has_sites {
+        voters_in_sites(&Vec::from_iter(candidates()), expect)
+    } else {
+        Ok(candidates().map(|server| server.id).take(expect).collect_set())
     };
     let voters: BTreeSet<u64> = match voters {
         Ok(voters) => voters,

@@ -46,9 +46,10 @@ pub async fn run(
         had_leader |= has_leader;
         is_reported &= !has_leader;
         let report_at = since + if had_leader { REPORTED_AFTER } else { REPORTED_AFTER_START };
-        let changed = match has_leader || is_reported {
-            true => status.changed().await,
-            false => match timeout_at(report_at, status.changed()).await {
+        let changed = if has_leader || is_reported {
+            status.changed().await
+        } else {
+            match timeout_at(report_at, status.changed()).await {
                 Ok(changed) => changed,
                 Err(_) if leaving.is_cancelled() => status.changed().await,
                 Err(_) => {
@@ -64,7 +65,7 @@ pub async fn run(
                     );
                     Ok(())
                 }
-            },
+            }
         };
         if changed.is_err() {
             return;

@@ -162,9 +162,10 @@ impl Snapshots {
         }
         let names = &self.context;
         let primary = names.primary.current();
-        let (scope, epoch) = match primary.dc == names.home {
-            true => (RestoreScope::Primary, Some(primary.epoch)),
-            false => (RestoreScope::Secondary, None),
+        let (scope, epoch) = if primary.dc == names.home {
+            (RestoreScope::Primary, Some(primary.epoch))
+        } else {
+            (RestoreScope::Secondary, None)
         };
         // No server can apply the command to an invalid snapshot, so this must be certain.
         self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;

@@ -40,13 +40,12 @@ impl Context {
 
     fn authorizer_in(&self, secret: &Secret, dc: &Datacenter) -> Result<Arc<Authorizer>, RpcError> {
         self.acl.authorizer(secret, dc).ok_or_else(|| {
-            match self.raft.ever_contacted() {
-                true => {
-                    let replicated = self.require_replicated(ReplicatedRecords::Acl);
-                    replicated.err().unwrap_or_else(RpcError::token_not_found)
-                }
+            if self.raft.ever_contacted() {
+                let replicated = self.require_replicated(ReplicatedRecords::Acl);
+                replicated.err().unwrap_or_else(RpcError::token_not_found)
+            } else {
                 // A server that has just started may not have all records yet.
-                false => RpcError::NoLeader,
+                RpcError::NoLeader
             }
         })
     }
@@ -119,9 +118,10 @@ impl Context {
             biased;
             answer = read => {
                 let (answer, current) = (answer?, self.authorize(request, dc)?);
-                Ok(match current.sees_the_same(authorizer) {
-                    true => PermittedAnswer::Current(answer),
-                    false => PermittedAnswer::Outdated(current),
+                Ok(if current.sees_the_same(authorizer) {
+                    PermittedAnswer::Current(answer)
+                    } else {
+                    PermittedAnswer::Outdated(current)
                 })
             }
             changed = changed => changed.map(PermittedAnswer::Outdated),
@@ -141,9 +141,10 @@ impl Context {
     /// Returns a request as other datacenters may see it: a local token, which they do not know, is
     /// replaced by the anonymous one.
     pub(crate) fn without_local_token<'a>(&self, request: &'a RpcRequest) -> Cow<'a, RpcRequest> {
-        match self.has_local_token(request) {
-            true => Cow::Owned(RpcRequest { token: Secret::default(), ..request.clone() }),
-            false => Cow::Borrowed(request),
+        if self.has_local_token(request) {
+            Cow::Owned(RpcRequest { token: Secret::default(), ..request.clone() })
+        } else {
+            Cow::Borrowed(request)
         }
     }
 
@@ -187,9 +188,10 @@ pub(crate) fn check_key_list(
     settings: &AclSettings,
     prefix: &str,
 ) -> Result<(), RpcError> {
-    match settings.enable_key_list_policy {
-        true => authorizer.require(&Permission::exact(Resource::Key, Access::List, prefix)),
-        false => Ok(()),
+    if settings.enable_key_list_policy {
+        authorizer.require(&Permission::exact(Resource::Key, Access::List, prefix))
+    } else {
+        Ok(())
     }
 }
 

@@ -214,9 +214,10 @@ fn result_of(
     federation: &Federation,
 ) -> Result<Answer, RpcError> {
     let forwarded = forwarded.map_err(|error| forward_error(request, error, federation));
-    decode_answer(match request.operation.is_for_primary() {
-        true => forwarded.map_err(primary::unreachable_error)?,
-        false => forwarded?,
+    decode_answer(if request.operation.is_for_primary() {
+        forwarded.map_err(primary::unreachable_error)?
+    } else {
+        forwarded?
     })
 }
 
@@ -233,9 +234,10 @@ pub(crate) fn envelope(
         request_id: request.request_id.0,
         read_only: request.operation.is_read_only(),
         blocking: request.blocking.is_some(),
-        consistency: match any_server {
-            true => wan_federation::EnvelopeConsistency::Any,
-            false => wan_federation::EnvelopeConsistency::Leader,
+        consistency: if any_server {
+            wan_federation::EnvelopeConsistency::Any
+        } else {
+            wan_federation::EnvelopeConsistency::Leader
         },
         trace_id: request.trace_id.0,
         payload: encode_remote_request(request, Instant::now(), known_body),

@@ -150,10 +150,7 @@ impl Context {
             return Ok(None);
         }
         let Primary { epoch, dc } = self.primary.current();
-        match dc == self.home {
-            true => Ok(Some(epoch)),
-            false => Err(RetryReason::LeaderChanged),
-        }
+        if dc == self.home { Ok(Some(epoch)) } else { Err(RetryReason::LeaderChanged) }
     }
 
     /// Forwards a write to the primary datacenter. After a promotion, either datacenter may not know

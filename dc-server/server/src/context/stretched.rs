@@ -89,9 +89,10 @@ impl Context {
         let report = federation.report().await.ok();
         let stretched = |(name, sites): (Datacenter, _)| {
             let is_local = name == self.home;
-            let layout = match is_local {
-                true => Some(self.voter_layout()),
-                false => (report.as_ref()).and_then(|it| it.datacenters.get(&name)?.voter_layout()),
+            let layout = if is_local {
+                Some(self.voter_layout())
+            } else {
+                (report.as_ref()).and_then(|it| it.datacenters.get(&name)?.voter_layout())
             };
             StretchedDatacenter {
                 name,

@@ -126,12 +126,13 @@ impl LinkService {
 
     fn receive_observations(&self, peer: &Identity, body: &[u8]) -> ReplyFuture {
         let sender = self.federation.as_ref().zip(peer.node.as_ref());
-        match sender.is_some_and(|(federation, node)| federation.receive_observations(node, body)) {
-            true => Box::pin(std::future::ready(Ok(Bytes::new()))),
-            false => refuse(
+        if sender.is_some_and(|(federation, node)| federation.receive_observations(node, body)) {
+            Box::pin(std::future::ready(Ok(Bytes::new())))
+        } else {
+            refuse(
                 NOT_READY,
                 "observations not accepted: the WAN is disabled, or the server is too busy",
-            ),
+            )
         }
     }
 

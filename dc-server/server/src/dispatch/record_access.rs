@@ -117,9 +117,10 @@ pub(super) fn check_txn(
         Some(TxnFailure { op, what: denied.to_string() })
     });
     let failures: Vec<TxnFailure> = failures.collect();
-    match failures.is_empty() {
-        true => Ok(ops.iter().map(|op| without_existence(authorizer, op)).collect()),
-        false => Err(TxnOutcome { results: Vec::new(), failures }),
+    if failures.is_empty() {
+        Ok(ops.iter().map(|op| without_existence(authorizer, op)).collect())
+    } else {
+        Err(TxnOutcome { results: Vec::new(), failures })
     }
 }
 

@@ -55,9 +55,10 @@ impl Dispatcher {
         let Some((index, until)) = self.context.wait_deadline(request) else {
             return parts.merge(queries, &client, union, request).await;
         };
-        let has_changed = match union.seen.is_empty() {
-            true => index_sum(&parts.all()) != index,
-            false => parts.indexes() != union.seen,
+        let has_changed = if union.seen.is_empty() {
+            index_sum(&parts.all()) != index
+        } else {
+            parts.indexes() != union.seen
         };
         if has_changed {
             return parts.merge(queries, &client, union, request).await;
@@ -91,9 +92,10 @@ impl Dispatcher {
     /// Queries all datacenters, or those that the request names.
     async fn ask_parts(&self, request: &RpcRequest, union: &UnionLookup) -> UnionParts {
         let health = self.health_by_datacenter();
-        let datacenters = match union.datacenters.is_empty() {
-            true => self.datacenters_by_distance(),
-            false => union.datacenters.clone(),
+        let datacenters = if union.datacenters.is_empty() {
+            self.datacenters_by_distance()
+        } else {
+            union.datacenters.clone()
         };
         let client = self.client(request);
         let one = async |dc: &Datacenter| {

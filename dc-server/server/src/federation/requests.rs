@@ -152,11 +152,10 @@ impl FederationRequests {
             term: self.context.raft.term(),
             applied: self.context.raft.applied(),
             primary: self.context.primary.current(),
-            restored: match sees_all_services(
-                &*self.context.authorize(request, &self.context.home)?,
-            ) {
-                true => state.primary().restored().to_vec(),
-                false => vec![HIDDEN.into(); state.primary().restored().len()],
+            restored: if sees_all_services(&*self.context.authorize(request, &self.context.home)?) {
+                state.primary().restored().to_vec()
+            } else {
+                vec![HIDDEN.into(); state.primary().restored().len()]
             },
             voters: self.context.voter_layout(),
             sites: self.context.sites(),

@@ -122,16 +122,16 @@ async fn block(
     let _permit = queries.blocking_permit()?;
     let known = view.load().applied().max(queries.head(view, operation, authorizer).await?.index);
     let until = Instant::now()
-        + match blocking.index > known {
-            true => blocking.wait.min(UNKNOWN_INDEX_WAIT),
-            false => with_jitter(blocking.wait, seed),
+        + if blocking.index > known {
+            blocking.wait.min(UNKNOWN_INDEX_WAIT)
+        } else {
+            with_jitter(blocking.wait, seed)
         };
-    match query::hides_changes(operation, authorizer) {
-        true => wait_for_visible(view, queries, operation, authorizer, blocking.index, until).await,
-        false => {
-            let since = view.load();
-            wait(view, queries, &since, operation, authorizer, blocking.index, until).await
-        }
+    if query::hides_changes(operation, authorizer) {
+        wait_for_visible(view, queries, operation, authorizer, blocking.index, until).await
+    } else {
+        let since = view.load();
+        wait(view, queries, &since, operation, authorizer, blocking.index, until).await
     }
 }
 

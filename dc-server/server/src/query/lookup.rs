@@ -292,9 +292,12 @@ pub(super) fn body(
         LookupSubject::Service(name) => {
             let mut found = instances(catalog, name, &selector, |_| true);
             sample.apply(&mut found);
-            selector.with_destinations(catalog, name, &found, |found| match json {
-                true => json::instances(view, found),
-                false => records::instances(shown, remote, found),
+            selector.with_destinations(catalog, name, &found, |found| {
+                if json {
+                    json::instances(view, found)
+                } else {
+                    records::instances(shown, remote, found)
+                }
             })
         }
         LookupSubject::Health { service, passing } => {

@@ -176,11 +176,10 @@ fn query_json(
     authorizer: &Authorizer,
 ) -> Result<String, RpcError> {
     let shows_token = authorizer.allows(&Permission::new(Resource::Acl, Access::Write));
-    let json = match shows_token {
-        true => definition.to_json(&entry.id, entry.create_index, entry.modify_index),
-        false => {
-            definition.without_token().to_json(&entry.id, entry.create_index, entry.modify_index)
-        }
+    let json = if shows_token {
+        definition.to_json(&entry.id, entry.create_index, entry.modify_index)
+    } else {
+        definition.without_token().to_json(&entry.id, entry.create_index, entry.modify_index)
     };
     json.map_err(|error| RpcError::Failed(format!("could not encode a prepared query: {error}")))
 }

@@ -100,9 +100,12 @@ impl VisibleChanges {
         let digest = hasher.finish();
         let seen = seen.filter(|seen| seen.digest == digest);
         let index = seen.map_or(index, |seen| seen.index.min(index));
-        self.0.rcu(|all| match all.len() >= ANSWERS_MAX && !all.contains_key(&key) {
-            true => HashMap::unit(key.clone(), SeenAnswer { version, digest, index }),
-            false => all.update(key.clone(), SeenAnswer { version, digest, index }),
+        self.0.rcu(|all| {
+            if all.len() >= ANSWERS_MAX && !all.contains_key(&key) {
+                HashMap::unit(key.clone(), SeenAnswer { version, digest, index })
+            } else {
+                all.update(key.clone(), SeenAnswer { version, digest, index })
+            }
         });
         index
     }

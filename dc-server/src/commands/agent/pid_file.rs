@@ -21,10 +21,7 @@ impl PidFile {
     /// Removes the file, but no link, pipe or device.
     fn remove(&self) -> io::Result<()> {
         let file = fs::canonicalize(&self.0)?;
-        match fs::metadata(&file)?.is_file() {
-            true => fs::remove_file(file),
-            false => Ok(()),
-        }
+        if fs::metadata(&file)?.is_file() { fs::remove_file(file) } else { Ok(()) }
     }
 }
 

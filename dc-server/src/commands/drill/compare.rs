@@ -46,10 +46,7 @@ pub(super) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
 /// Returns whether to use colours: standard output is a terminal and `NO_COLOR` is not set.
 pub(super) fn colours() -> Colours {
     let disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    match std::io::stdout().is_terminal() && !disabled {
-        true => Colours::Terminal,
-        false => Colours::None,
-    }
+    if std::io::stdout().is_terminal() && !disabled { Colours::Terminal } else { Colours::None }
 }
 
 #[cfg(test)]

@@ -120,10 +120,15 @@ pub struct JwtAuthorization {
 pub fn server_addresses(join: &[String], port: u16) -> Vec<String> {
     let hosts = join.iter().filter_map(|address| Some(split(address, port)?.0));
     hosts
-        .map(|host| match host.contains(':') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
-        })
+        .map(
+            |host| {
+                if host.contains(':') {
+                    format!("[{host}]:{port}")
+                } else {
+                    format!("{host}:{port}")
+                }
+            },
+        )
         .collect()
 }
 

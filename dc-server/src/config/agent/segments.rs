@@ -168,11 +168,12 @@ impl ConfigBuilder<'_> {
 fn check_name(name: &str) -> Result<(), String> {
     let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let starts_well = name.starts_with(|c: char| c.is_ascii_alphanumeric());
-    match starts_well && name.chars().all(is_valid) && name.len() <= NAME_LEN_MAX {
-        true => Ok(()),
-        false => Err(format!(
+    if starts_well && name.chars().all(is_valid) && name.len() <= NAME_LEN_MAX {
+        Ok(())
+    } else {
+        Err(format!(
             "a name of 1 to {NAME_LEN_MAX} letters, digits, dashes and underscores that starts with a letter or digit"
-        )),
+        ))
     }
 }
 

@@ -170,9 +170,10 @@ impl ConfigBuilder<'_> {
         }
         let endpoint = self.collector_url("telemetry.otlp.endpoint")?;
         let base = endpoint.trim_end_matches('/');
-        Some(match base.ends_with(TRACES_PATH) {
-            true => base.to_owned(),
-            false => format!("{base}{TRACES_PATH}"),
+        Some(if base.ends_with(TRACES_PATH) {
+            base.to_owned()
+        } else {
+            format!("{base}{TRACES_PATH}")
         })
     }
 

@@ -54,9 +54,12 @@ pub(super) fn call(
         [arguments @ .., Addresses(list)] => list_function(name, arguments, list)?,
         arguments => source_function(name, arguments, host)?,
     };
-    result.ok_or_else(|| match FUNCTIONS.contains(&name) {
-        true => format!("{name}: wrong arguments"),
-        false => format!("unknown function {name}: use one of {}", FUNCTIONS.join(", ")),
+    result.ok_or_else(|| {
+        if FUNCTIONS.contains(&name) {
+            format!("{name}: wrong arguments")
+        } else {
+            format!("unknown function {name}: use one of {}", FUNCTIONS.join(", "))
+        }
     })
 }
 
@@ -173,9 +176,12 @@ fn selection(selector: &str, value: &str) -> Result<Selection, String> {
         "address" | "name" => {
             let regex = Regex::new(value).map_err(|error| error.to_string())?;
             let is_name = selector == "name";
-            Box::new(move |it| match is_name {
-                true => regex.is_match(&it.interface),
-                false => regex.is_match(&network_text(it.network)),
+            Box::new(move |it| {
+                if is_name {
+                    regex.is_match(&it.interface)
+                } else {
+                    regex.is_match(&network_text(it.network))
+                }
             })
         }
         "network" => {
@@ -281,9 +287,12 @@ fn sort(orders: &str, list: &[HostAddress]) -> Result<Vec<HostAddress>, String> 
     };
     let mut sorted = list.to_vec();
     sorted.sort_by(|one, other| {
-        let results = orders.iter().map(|order| match order.starts_with('-') {
-            true => compare(order, other, one),
-            false => compare(order, one, other),
+        let results = orders.iter().map(|order| {
+            if order.starts_with('-') {
+                compare(order, other, one)
+            } else {
+                compare(order, one, other)
+            }
         });
         results.fold(Ordering::Equal, Ordering::then)
     });

@@ -61,9 +61,10 @@ impl EnrolmentBackend for TestBackend {
         if token.expose() == "writer" {
             rules.add(Resource::Node, RuleName::Exact("web".into()), Rule::Write);
         }
-        let info = match token.is_empty() {
-            true => TokenInfo::anonymous(),
-            false => TokenInfo { accessor: "a-1".into(), ..TokenInfo::anonymous() },
+        let info = if token.is_empty() {
+            TokenInfo::anonymous()
+        } else {
+            TokenInfo { accessor: "a-1".into(), ..TokenInfo::anonymous() }
         };
         let authorizer = match self.0 {
             Acls::Disabled => Authorizer::unrestricted(),

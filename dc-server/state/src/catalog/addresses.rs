@@ -46,9 +46,10 @@ impl Catalog {
         let found = self.addresses.0.range(from..).take_while(move |(other, _)| *other == address);
         found.filter_map(|(_, position)| {
             let host = self.hosts.get(&position.node)?;
-            match position.id.is_empty() {
-                true => Some((&**host, None)),
-                false => Some((&**host, Some(host.instances.get(&position.id)?))),
+            if position.id.is_empty() {
+                Some((&**host, None))
+            } else {
+                Some((&**host, Some(host.instances.get(&position.id)?)))
             }
         })
     }

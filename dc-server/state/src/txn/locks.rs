@@ -46,10 +46,11 @@ fn check_session(
         return Err(format!("failed to check session, key {key:?} doesn't exist"));
     };
     let holder = entry.holder().map_or("", |holder| &holder.session);
-    match holder == &**session {
-        true => Ok(()),
-        false => Err(format!(
+    if holder == &**session {
+        Ok(())
+    } else {
+        Err(format!(
             "failed session check for key {key:?}, current session {holder:?} != {session:?}"
-        )),
+        ))
     }
 }

@@ -88,10 +88,7 @@ impl Authorizer {
 
     /// Returns [`RpcError::Denied`] with the missing permission unless it is granted.
     pub fn require(&self, permission: &Permission<'_>) -> Result<(), RpcError> {
-        match self.allows(permission) {
-            true => Ok(()),
-            false => Err(self.denied(permission)),
-        }
+        if self.allows(permission) { Ok(()) } else { Err(self.denied(permission)) }
     }
 
     /// Requires the permission to register or replace a service. A proxy also requires permission for
@@ -117,13 +114,14 @@ impl Authorizer {
                 "{UNCHECKED_TOKEN}: {reason}. The token in acl.tokens.agent_recovery works without servers"
             ));
         }
-        RpcError::Denied(match self.token.is_anonymous() {
-            true => format!(
+        RpcError::Denied(if self.token.is_anonymous() {
+            format!(
                 "Permission denied: anonymous token lacks permission {permission}. {ANONYMOUS_HINT}"
-            ),
-            false => format!(
+            )
+        } else {
+            format!(
                 "Permission denied: token with AccessorID '{accessor}' lacks permission {permission}"
-            ),
+            )
         })
     }
 
@@ -164,10 +162,7 @@ impl ResourceRules {
         let names = NameRules::new(fallback, own.map(|(_, name, rule)| (name, rule)));
         let mut hasher = DefaultHasher::new();
         resource.hash(&mut hasher);
-        let view = match names.hash_readable(&mut hasher) {
-            true => 0,
-            false => hasher.finish().max(1),
-        };
+        let view = if names.hash_readable(&mut hasher) { 0 } else { hasher.finish().max(1) };
         Self { names, view }
     }
 }

@@ -36,10 +36,7 @@ impl Resource {
         use Resource::{Agent, Intention, Node, Service, Session};
         let ignores_case = matches!(self, Agent | Intention | Node | Service | Session);
         let is_folded = || name.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
-        match ignores_case && !is_folded() {
-            true => name.to_lowercase().into(),
-            false => name.into(),
-        }
+        if ignores_case && !is_folded() { name.to_lowercase().into() } else { name.into() }
     }
 
     /// Tells whether rules are about names of this resource, and not about all of it.

@@ -77,10 +77,8 @@ impl RuleSet {
     pub fn for_everything(rule: Rule) -> Self {
         let mut rules = Self::default();
         for resource in Resource::ALL {
-            let name = match resource.has_names() {
-                true => RuleName::Prefix("".into()),
-                false => RuleName::None,
-            };
+            let name =
+                if resource.has_names() { RuleName::Prefix("".into()) } else { RuleName::None };
             rules.add(resource, name, rule);
         }
         rules

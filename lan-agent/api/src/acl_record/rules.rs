@@ -56,9 +56,10 @@ impl PolicyRules {
 
 /// Parses the text of a policy.
 pub fn parse(text: &str) -> Result<PolicyRules, RuleError> {
-    let value = match text.trim_start().starts_with('{') {
-        true => serde_json::from_str(text).map_err(|error| RuleError(error.to_string()))?,
-        false => hcl::parse(text).map_err(|error| RuleError(error.to_string()))?.value,
+    let value = if text.trim_start().starts_with('{') {
+        serde_json::from_str(text).map_err(|error| RuleError(error.to_string()))?
+    } else {
+        hcl::parse(text).map_err(|error| RuleError(error.to_string()))?.value
     };
     let Value::Object(resources) = value else {
         return Err(RuleError("expected an object with rules".to_owned()));
@@ -94,9 +95,10 @@ fn add_resource(parsed: &mut PolicyRules, key: &str, value: &Value) -> Result<()
             if resource.fold_name(label) != label {
                 parsed.folded_names.insert(label.to_owned());
             }
-            let name = match is_prefix {
-                true => RuleName::Prefix(label.into()),
-                false => RuleName::Exact(label.into()),
+            let name = if is_prefix {
+                RuleName::Prefix(label.into())
+            } else {
+                RuleName::Exact(label.into())
             };
             add_block(parsed, resource, name, block).map_err(|reason| format!(" {label:?}{reason}"))
         }),
@@ -133,10 +135,7 @@ fn add_block(
             _ => return Err(within("unknown field, expected policy".to_owned())),
         }
     }
-    match has_policy {
-        true => Ok(()),
-        false => Err(": policy is missing".to_owned()),
-    }
+    if has_policy { Ok(()) } else { Err(": policy is missing".to_owned()) }
 }
 
 /// Parses the text of a rule; `None` if it is empty. Only keys have the rule `list`.
@@ -180,9 +179,10 @@ fn objects(value: &Value) -> Option<Vec<&Map<String, Value>>> {
 
 fn known_keys() -> String {
     let keys = Resource::ALL.into_iter().filter(|it| *it != Resource::Intention).map(|resource| {
-        match resource.has_names() {
-            true => format!("{0}, {0}{PREFIX}", resource.as_str()),
-            false => resource.as_str().to_owned(),
+        if resource.has_names() {
+            format!("{0}, {0}{PREFIX}", resource.as_str())
+        } else {
+            resource.as_str().to_owned()
         }
     });
     keys.collect::<Vec<_>>().join(", ")
@@ -298,9 +298,10 @@ mod tests {
         let authorizer =
             Authorizer::new(TokenInfo::anonymous(), [deny].into_iter(), DefaultPolicy::Allow);
         for resource in Resource::ALL {
-            let permission = match resource.has_names() {
-                true => Permission::exact(resource, Access::Read, "a"),
-                false => Permission::new(resource, Access::Read),
+            let permission = if resource.has_names() {
+                Permission::exact(resource, Access::Read, "a")
+            } else {
+                Permission::new(resource, Access::Read)
             };
             assert!(!authorizer.allows(&permission), "{permission}");
         }

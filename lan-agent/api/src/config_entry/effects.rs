@@ -160,9 +160,10 @@ fn find(object: &Value, unused: &[&str], used_keys: &[&str]) -> Vec<String> {
     }
     for (key, value) in object["Config"].as_object().into_iter().flatten() {
         let path = format!("Config.{key}");
-        match used_keys.contains(&key.as_str()) {
-            true => found.extend(unusable(&path, key, value)),
-            false => found.push(path),
+        if used_keys.contains(&key.as_str()) {
+            found.extend(unusable(&path, key, value))
+        } else {
+            found.push(path)
         }
     }
     found

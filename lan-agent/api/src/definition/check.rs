@@ -281,9 +281,10 @@ pub(super) fn read_for_service(
     for (position, check) in checks.iter_mut().enumerate() {
         check.service_id = owner.id.clone();
         if check.id.is_empty() {
-            check.id = match several {
-                true => format!("service:{}:{}", owner.id, position + 1).into(),
-                false => format!("service:{}", owner.id).into(),
+            check.id = if several {
+                format!("service:{}:{}", owner.id, position + 1).into()
+            } else {
+                format!("service:{}", owner.id).into()
             };
         }
         if check.name.is_empty() {
@@ -318,9 +319,10 @@ fn read(mut fields: RecordFields<'_>) -> Result<Option<CheckDefinition>, Definit
     fields.finish(IGNORED_FIELDS)?;
     let has_text = !(id.is_empty() && name.is_empty() && notes.is_empty());
     let Some(probe) = choose_probe(probe, interval, ttl)? else {
-        return match has_text {
-            true => Err(DefinitionError::invalid("Invalid check: TTL must be > 0 for TTL checks")),
-            false => Ok(None),
+        return if has_text {
+            Err(DefinitionError::invalid("Invalid check: TTL must be > 0 for TTL checks"))
+        } else {
+            Ok(None)
         };
     };
     let run = !matches!(probe, Probe::Ttl(_) | Probe::Alias { .. });
@@ -334,9 +336,10 @@ fn read(mut fields: RecordFields<'_>) -> Result<Option<CheckDefinition>, Definit
         interval: if run { interval.max(INTERVAL_MIN) } else { Duration::ZERO },
         timeout,
         thresholds,
-        deregister_after: match deregister_after.is_zero() {
-            true => Duration::ZERO,
-            false => deregister_after.max(DEREGISTER_AFTER_MIN),
+        deregister_after: if deregister_after.is_zero() {
+            Duration::ZERO
+        } else {
+            deregister_after.max(DEREGISTER_AFTER_MIN)
         },
         output_len_max: output_len_max.into(),
         token,

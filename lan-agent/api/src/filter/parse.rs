@@ -31,9 +31,10 @@ pub fn parse(text: &str) -> Result<Expression, FilterError> {
     parser.skip_spaces();
     let expression = parser.or_expression(0)?;
     parser.skip_spaces();
-    match parser.rest().is_empty() {
-        true => Ok(expression),
-        false => Err(parser.expected("\"and\", \"or\" or the end")),
+    if parser.rest().is_empty() {
+        Ok(expression)
+    } else {
+        Err(parser.expected("\"and\", \"or\" or the end"))
     }
 }
 

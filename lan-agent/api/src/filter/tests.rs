@@ -29,9 +29,10 @@ impl FilterRecord for FilterTestRow {
 
     fn checks(&self) -> impl Iterator<Item = CheckView<'_>> {
         self.checks.iter().map(|check| {
-            let tags = match check.service_id == self.service.id {
-                true => self.service.tags.as_slice(),
-                false => &[],
+            let tags = if check.service_id == self.service.id {
+                self.service.tags.as_slice()
+            } else {
+                &[]
             };
             CheckView { node: &self.node.name, check, tags }
         })

@@ -86,9 +86,10 @@ impl Condition {
         };
         let (of_path, others): (Vec<_>, Vec<_>) =
             http.header.iter().partition(|it| is_about_path(it));
-        let has_path = match ambiguous_path.as_ref().is_some_and(|it| it.matches(request.path())) {
-            true => *action == IntentionAction::Deny,
-            false => http.has_path(request.path()) && of_path.into_iter().all(has_header),
+        let has_path = if ambiguous_path.as_ref().is_some_and(|it| it.matches(request.path())) {
+            *action == IntentionAction::Deny
+        } else {
+            http.has_path(request.path()) && of_path.into_iter().all(has_header)
         };
         has_path && http.has_method(request.method()) && others.into_iter().all(has_header)
     }

@@ -173,10 +173,7 @@ fn read_timeout(fields: &mut RecordFields<'_>, default: Duration) -> Result<Dura
 /// Rejects unknown parameters.
 fn finish(fields: RecordFields<'_>) -> Result<(), WatchError> {
     let unknown = fields.unknown();
-    match unknown.is_empty() {
-        true => Ok(()),
-        false => Err(WatchError::UnknownParameters(unknown.join(" "))),
-    }
+    if unknown.is_empty() { Ok(()) } else { Err(WatchError::UnknownParameters(unknown.join(" "))) }
 }
 
 #[cfg(test)]

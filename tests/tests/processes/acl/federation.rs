@@ -44,9 +44,10 @@ async fn wait_for(client: &Client, path: &str, secret: &str, is_permitted: bool)
     until(timeouts::RECOVERY, "the agent decides as expected", async || {
         let response = client.get(&format!("{path}?token={secret}")).await;
         let response = response.map_err(|error| format!("{error:#}"))?;
-        let is_expected = match is_permitted {
-            true => matches!(response.status, StatusCode::OK | StatusCode::NOT_FOUND),
-            false => response.status == StatusCode::FORBIDDEN,
+        let is_expected = if is_permitted {
+            matches!(response.status, StatusCode::OK | StatusCode::NOT_FOUND)
+        } else {
+            response.status == StatusCode::FORBIDDEN
         };
         if is_expected { Ok(()) } else { Err(format!("{} {}", response.status, response.text())) }
     })
@@ -123,9 +124,10 @@ async fn check_stored_answers(agent: &Client, dc1: &Client, token: &Token, usele
                 let answer = client.get(&format!("{path}&token={secret}")).await.unwrap();
                 let is_found = answer.text().contains("open-1");
                 assert!(is_visible || !is_found, "{}", answer.text());
-                match answer.header(header) == stored && is_found == is_visible {
-                    true => Ok(()),
-                    false => Err(format!("{:?} {}", answer.headers, answer.text())),
+                if answer.header(header) == stored && is_found == is_visible {
+                    Ok(())
+                } else {
+                    Err(format!("{:?} {}", answer.headers, answer.text()))
                 }
             })
             .await;
@@ -154,9 +156,10 @@ async fn check_return(cluster: &Cluster, late: &Token, new: &Token, deleted: &To
         let status = dc1.json(&format!("/v1/federation/status?token={MANAGEMENT}")).await;
         let status: Value = status.map_err(|error| format!("{error:#}"))?;
         let primary = &status["Primary"];
-        match primary["Datacenter"] == "dc2" && primary["Restored"] == restored {
-            true => Ok(()),
-            false => Err(primary.to_string()),
+        if primary["Datacenter"] == "dc2" && primary["Restored"] == restored {
+            Ok(())
+        } else {
+            Err(primary.to_string())
         }
     })
     .await;

@@ -60,9 +60,10 @@ async fn wait_for_cleanup(agent: &AgentProcess) {
     until(timeouts::ANSWER, "sessions and keys are removed", async || {
         let sessions = client.json("/v1/session/list").await.unwrap();
         let keys = client.json("/v1/kv/?keys").await.unwrap();
-        match sessions == json!([]) && keys == json!([]) {
-            true => Ok(()),
-            false => Err(format!("{sessions} {keys}")),
+        if sessions == json!([]) && keys == json!([]) {
+            Ok(())
+        } else {
+            Err(format!("{sessions} {keys}"))
         }
     })
     .await;

@@ -27,9 +27,10 @@ async fn register(agent: &AgentProcess) {
 async fn wait_for_count(client: &Client, path: &str, count: usize) -> Value {
     until(timeouts::CHANGE, &format!("{path} returns {count} instances"), async || {
         let list = client.json(path).await.map_err(|error| format!("{error:#}"))?;
-        match list.as_array().is_some_and(|list| list.len() == count) {
-            true => Ok(list),
-            false => Err(list.to_string()),
+        if list.as_array().is_some_and(|list| list.len() == count) {
+            Ok(list)
+        } else {
+            Err(list.to_string())
         }
     })
     .await

@@ -48,9 +48,10 @@ impl Load {
     async fn progress(&self) {
         let before = self.verified.load(Ordering::Relaxed);
         until(timeouts::CHANGE, "the clients continue", async || {
-            match self.verified.load(Ordering::Relaxed) >= before + 20 {
-                true => Ok(()),
-                false => Err("too few responses".to_owned()),
+            if self.verified.load(Ordering::Relaxed) >= before + 20 {
+                Ok(())
+            } else {
+                Err("too few responses".to_owned())
             }
         })
         .await;

@@ -35,10 +35,7 @@ async fn failed_requests_name_their_cause() {
             let log = agent.full_log();
             let line = log.lines().find(|line| line.contains("request failed")).unwrap_or_default();
             let parts = ["method=GET", "path=\"/v1/catalog/nodes\"", "client=127."];
-            match parts.iter().all(|part| line.contains(part)) {
-                true => Ok(()),
-                false => Err(line.to_owned()),
-            }
+            if parts.iter().all(|part| line.contains(part)) { Ok(()) } else { Err(line.to_owned()) }
         })
         .await;
         let missing = client.get("/v1/peerings").await.unwrap();

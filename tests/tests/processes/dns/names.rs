@@ -58,10 +58,10 @@ async fn wait_for_answer(
     until(timeouts::CHANGE, &format!("{name} {kind} at {}", agent.name), async || {
         let answer = dns_client(agent).query(name, kind).await?;
         let (code, answers) = summarize(&answer);
-        match (code, answers.iter().map(String::as_str).collect::<Vec<_>>().as_slice()) == expected
-        {
-            true => Ok(answer),
-            false => Err(answer.to_string()),
+        if (code, answers.iter().map(String::as_str).collect::<Vec<_>>().as_slice()) == expected {
+            Ok(answer)
+        } else {
+            Err(answer.to_string())
         }
     })
     .await

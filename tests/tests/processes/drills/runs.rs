@@ -220,9 +220,10 @@ async fn drill_against_a_running_federation_cleans_up() {
             let status = status.map_err(|error| format!("{error:#}"))?;
             let mut datacenters = status["Datacenters"].as_array().into_iter().flatten();
             let dc2 = datacenters.find(|dc| dc["Name"] == "dc2");
-            match dc2.is_some_and(|dc| dc["Health"] == health) {
-                true => Ok(()),
-                false => Err(status.to_string()),
+            if dc2.is_some_and(|dc| dc["Health"] == health) {
+                Ok(())
+            } else {
+                Err(status.to_string())
             }
         })
         .await;

@@ -137,10 +137,7 @@ async fn probe(kind: ProbeRequest, client: &Client, dns: DnsClient) -> Result<()
     };
     let response = response.map_err(|error| format!("{error:#}"))?;
     let detected = kind != ProbeRequest::StaleLookup || response.text().contains("10.9.0.1");
-    match response.status == StatusCode::OK && detected {
-        true => Ok(()),
-        false => Err(response.text()),
-    }
+    if response.status == StatusCode::OK && detected { Ok(()) } else { Err(response.text()) }
 }
 
 /// Prints one line per second: successful and failed requests of each type, and the slowest one.

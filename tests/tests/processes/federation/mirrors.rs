@@ -62,9 +62,10 @@ async fn wait_for_mirror(client: &Client, source: &Client, path: &str) -> Respon
         let found = get(client, &format!("{path}?dc=dc2&stale")).await?;
         let same = (found.status, found.index(), &found.body)
             == (expected.status, expected.index(), &expected.body);
-        match is_mirrored(&found) && same && age(&found) < Duration::from_secs(5) {
-            true => Ok(found),
-            false => Err(format!("{}: {:?}", found.text(), found.headers)),
+        if is_mirrored(&found) && same && age(&found) < Duration::from_secs(5) {
+            Ok(found)
+        } else {
+            Err(format!("{}: {:?}", found.text(), found.headers))
         }
     })
     .await

@@ -27,9 +27,10 @@ async fn wait_for(cluster: &Cluster, agent: usize, primary: &Value, name: &str) 
         let (dc, epoch) = (&status["Primary"]["Datacenter"], &status["Primary"]["Epoch"]);
         let entry = client.get(&format!("/v1/config/service-defaults/{name}")).await;
         let found = entry.map_err(|error| format!("{error:#}"))?.status == StatusCode::OK;
-        match found && json!([dc, epoch]) == *primary {
-            true => Ok(()),
-            false => Err(format!("{agent}: {}, {name} found: {found}", status["Primary"])),
+        if found && json!([dc, epoch]) == *primary {
+            Ok(())
+        } else {
+            Err(format!("{agent}: {}, {name} found: {found}", status["Primary"]))
         }
     })
     .await;

@@ -59,9 +59,10 @@ async fn lost_datacenter_fails_only_requests_for_it() {
         until(timeouts::RECOVERY, "the loss is detected", async || {
             let response = client.get("/v1/kv/kept?dc=dc2").await.map_err(|e| e.to_string())?;
             assert!(response.status.is_server_error(), "{}: {}", agent.name, response.text());
-            match response.text().contains("Remote DC has no server currently reachable") {
-                true => Ok(()),
-                false => Err(response.text()),
+            if response.text().contains("Remote DC has no server currently reachable") {
+                Ok(())
+            } else {
+                Err(response.text())
             }
         })
         .await;

@@ -352,9 +352,10 @@ proptest! {
             .start_paused(true)
             .build()
             .unwrap();
-        let consistency = match leader {
-            true => EnvelopeConsistency::Leader,
-            false => EnvelopeConsistency::Any,
+        let consistency = if leader {
+            EnvelopeConsistency::Leader
+            } else {
+            EnvelopeConsistency::Any
         };
         runtime.block_on(forward_across(topology, usize::from(!to_origin), consistency))?;
     }

@@ -145,9 +145,10 @@ impl SimulatedPath {
             return false;
         }
         let was_up = self.up;
-        match self.up {
-            true => self.tick_connected(now, condition, network, rng),
-            false => self.tick_disconnected(now, condition, network, rng),
+        if self.up {
+            self.tick_connected(now, condition, network, rng)
+        } else {
+            self.tick_disconnected(now, condition, network, rng)
         }
         self.due = self.next(rtt(network.links));
         self.up != was_up
@@ -222,12 +223,11 @@ impl SimulatedPath {
         if now < at {
             return;
         }
-        match succeeds && condition == PathCondition::Open {
-            true => *self = Self { failures: self.failures, ..Self::new(now, rng) },
-            false => {
-                let pause = DIAL_PAUSE_MAX.mul_f64(rng.random());
-                self.start_dialing(now + pause, condition, network);
-            }
+        if succeeds && condition == PathCondition::Open {
+            *self = Self { failures: self.failures, ..Self::new(now, rng) }
+        } else {
+            let pause = DIAL_PAUSE_MAX.mul_f64(rng.random());
+            self.start_dialing(now + pause, condition, network);
         }
     }
 
@@ -255,9 +255,10 @@ impl SimulatedPath {
         let counted = self.window.iter().skip_while(|answered| !**answered);
         let heartbeat = Heartbeat { leader_known: true, ..Heartbeat::default() };
         PathReport {
-            link: match self.up {
-                true => LinkState::Up,
-                false => LinkState::Down { reason: "no packet for 1.9s".to_owned() },
+            link: if self.up {
+                LinkState::Up
+            } else {
+                LinkState::Down { reason: "no packet for 1.9s".to_owned() }
             },
             silent_for: now - self.last_heard,
             no_packet_for: now - self.last_heard,

@@ -164,9 +164,10 @@ proptest! {
             request_id: Uuid::from_u128(request),
             read_only: read,
             blocking: waits,
-            consistency: match leader {
-                true => EnvelopeConsistency::Leader,
-                false => EnvelopeConsistency::Any,
+            consistency: if leader {
+                EnvelopeConsistency::Leader
+                } else {
+                EnvelopeConsistency::Any
             },
             trace_id: Uuid::from_u128(trace),
             payload: payload.into(),

@@ -52,9 +52,10 @@ impl Action {
             let datacenters = nodes.iter().map(|selector| selector.dc.clone()).collect_set();
             let own = members.iter().filter_map(|it| Some(&it.agent.as_ref()?.endpoint.dc));
             let own = own.cloned().collect_set();
-            match datacenters.is_subset(&own) && own.len() > datacenters.len() {
-                true => Ok(Self::Drain(datacenters, parameters)),
-                false => Err("it needs agents in that datacenter and in another one".to_owned()),
+            if datacenters.is_subset(&own) && own.len() > datacenters.len() {
+                Ok(Self::Drain(datacenters, parameters))
+            } else {
+                Err("it needs agents in that datacenter and in another one".to_owned())
             }
         };
         match fault.kind().name {

@@ -32,10 +32,8 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
                 ));
             }
             // A session that acquires a lock again keeps its number.
-            let is_ordered = match same_session {
-                true => next.fence == former.fence,
-                false => next.fence > former.fence,
-            };
+            let is_ordered =
+                if same_session { next.fence == former.fence } else { next.fence > former.fence };
             if !is_ordered {
                 let text = describe(history, next);
                 disordered.push(format!("{text} after {}", former.fence));

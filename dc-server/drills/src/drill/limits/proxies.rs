@@ -125,9 +125,10 @@ mod tests {
         let calls = (0..23).map(|second| ProxyCall {
             start: ms(second * 1000),
             end: ms(second * 1000 + 5),
-            result: match failing.contains(&second) {
-                true => Err("connection lost".to_owned()),
-                false => Ok(identity.clone()),
+            result: if failing.contains(&second) {
+                Err("connection lost".to_owned())
+            } else {
+                Ok(identity.clone())
             },
         });
         ProxyClientHistory { route, calls: calls.collect() }

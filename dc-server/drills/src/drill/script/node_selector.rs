@@ -96,10 +96,11 @@ impl NodeSelector {
             parsed.map_err(|reason| section.error(key, reason))
         });
         let all = all.collect::<Result<Vec<_>, _>>()?.concat();
-        match all.is_empty() {
-            true => Err(section
-                .error(key, "is missing: specify a datacenter, or nodes such as server-1.dc2")),
-            false => Ok(all),
+        if all.is_empty() {
+            Err(section
+                .error(key, "is missing: specify a datacenter, or nodes such as server-1.dc2"))
+        } else {
+            Ok(all)
         }
     }
 
@@ -109,11 +110,10 @@ impl NodeSelector {
         for planned in &plan.datacenters {
             let select = |selection| Self { dc: planned.name.clone(), selection };
             let mut nodes = planned.nodes().filter(|(.., place)| place.as_str() == site);
-            match planned.sites.is_empty() {
-                true => all.extend(nodes.next().map(|_| select(NodeSelection::All))),
-                false => {
-                    all.extend(nodes.map(|(name, ..)| select(NodeSelection::Named(name.into()))))
-                }
+            if planned.sites.is_empty() {
+                all.extend(nodes.next().map(|_| select(NodeSelection::All)))
+            } else {
+                all.extend(nodes.map(|(name, ..)| select(NodeSelection::Named(name.into()))))
             }
         }
         if all.is_empty() { Err(format!("nothing stands in the site {site:?}")) } else { Ok(all) }

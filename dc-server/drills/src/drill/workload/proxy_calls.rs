@@ -45,9 +45,10 @@ async fn run(mut context: ClientContext, http: HttpClient, route: UpstreamRoute)
         tokio::select! {
             biased;
             Some(ended) = running.next() => calls.push(ended),
-            continues = context.next_tick(&mut tick) => match continues {
-                true => running.push(call(&http, &route, start)),
-                false => break,
+            continues = context.next_tick(&mut tick) => if continues {
+                running.push(call(&http, &route, start))
+                } else {
+                break
             },
         }
     }

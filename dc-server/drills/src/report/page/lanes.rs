@@ -54,9 +54,10 @@ pub(super) fn line(
         let (left, right) = (axis.x(from as f64), axis.x(to as f64));
         if let Some(height) = height {
             let y = HEIGHT - height.clamp(0.0, HEIGHT);
-            let _ = match open {
-                true => write!(path, "V{y:.1}H{right:.1}"),
-                false => write!(path, "M{left:.1} {y:.1}H{right:.1}"),
+            let _ = if open {
+                write!(path, "V{y:.1}H{right:.1}")
+            } else {
+                write!(path, "M{left:.1} {y:.1}H{right:.1}")
             };
         }
         open = height.is_some();

@@ -38,9 +38,10 @@ pub(super) fn table(
 
 /// Successful and failed requests per second.
 pub(super) fn rates(bucket: &TimeBucket) -> String {
-    match bucket.errors > 0.0 {
-        true => format!("{}/{}", format_number(bucket.answers), format_number(bucket.errors)),
-        false => format_number(bucket.answers),
+    if bucket.errors > 0.0 {
+        format!("{}/{}", format_number(bucket.answers), format_number(bucket.errors))
+    } else {
+        format_number(bucket.answers)
     }
 }
 

@@ -85,9 +85,10 @@ impl ReplicationBatch {
         let created_ms = state.clock().created_ms();
         let same_datacenter = feed.created_ms == created_ms;
         let newest = state.catalog();
-        let (from, kv) = match same_datacenter {
-            true => (feed.catalog, kv::KvProgress { index: feed.kv_index, reaped: feed.kv_reaped }),
-            false => (0, kv::KvProgress::default()),
+        let (from, kv) = if same_datacenter {
+            (feed.catalog, kv::KvProgress { index: feed.kv_index, reaped: feed.kv_reaped })
+        } else {
+            (0, kv::KvProgress::default())
         };
         if from > newest.version() || kv.index > state.kv().index() {
             return Self { created_ms, behind: true, ..Self::default() };

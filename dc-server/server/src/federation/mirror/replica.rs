@@ -258,9 +258,10 @@ impl Replica {
         if batch.created_ms != request.created_ms {
             let is_full = batch.since == 0 && batch.after.is_none() && batch.kv.since() == 0;
             let continues = self.complete.created_ms == batch.created_ms && !self.rolled_back;
-            let wake = match self.complete.created_ms == 0 || continues {
-                true => WakeScope::All,
-                false => WakeScope::Replaced,
+            let wake = if self.complete.created_ms == 0 || continues {
+                WakeScope::All
+            } else {
+                WakeScope::Replaced
             };
             let state = ReplicaState { created_ms: batch.created_ms, ..ReplicaState::default() };
             let base = Catalog::default();

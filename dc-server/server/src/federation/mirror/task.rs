@@ -191,9 +191,10 @@ impl MirrorTask {
     /// Requests changes once and publishes them.
     async fn pull(&mut self, started: Instant) -> Result<BatchOutcome, PullError> {
         let (request, direct) = (self.question(started), self.pulls_directly(started));
-        let Answer { meta, body, .. } = match direct {
-            true => self.context.forward(&request, self.dc.clone()).await?,
-            false => self.client.call(request).await?,
+        let Answer { meta, body, .. } = if direct {
+            self.context.forward(&request, self.dc.clone()).await?
+        } else {
+            self.client.call(request).await?
         };
         self.metrics.batches.increment(1);
         self.metrics.bytes.increment(body.len() as u64);

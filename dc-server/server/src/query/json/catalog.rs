@@ -44,9 +44,10 @@ impl CatalogView<'_> {
     }
 
     fn node_name<'n>(&self, name: &'n str) -> Cow<'n, str> {
-        match self.presentation.qualifies_nodes {
-            true => Cow::Owned(format!("{name}.{}", self.home)),
-            false => Cow::Borrowed(name),
+        if self.presentation.qualifies_nodes {
+            Cow::Owned(format!("{name}.{}", self.home))
+        } else {
+            Cow::Borrowed(name)
         }
     }
 }

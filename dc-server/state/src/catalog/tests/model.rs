@@ -68,9 +68,10 @@ impl CatalogModel {
         }
         for check in checks {
             let mut check = check.clone();
-            check.service_name = match check.service_id.is_empty() {
-                true => "".into(),
-                false => self.service(&name, &check.service_id)?.value.name.clone(),
+            check.service_name = if check.service_id.is_empty() {
+                "".into()
+            } else {
+                self.service(&name, &check.service_id)?.value.name.clone()
             };
             let found =
                 take(&mut self.checks, |(n, c)| same(n, &name) && same(&c.value.id, &check.id));

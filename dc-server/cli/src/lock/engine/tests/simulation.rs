@@ -299,10 +299,13 @@ impl Simulation {
                 }
                 None => return,
             },
-            _ => match self.clients[client].is_finished {
-                true => return,
-                false => self.engine(client).on_time(now),
-            },
+            _ => {
+                if self.clients[client].is_finished {
+                    return;
+                } else {
+                    self.engine(client).on_time(now)
+                }
+            }
         };
         for output in outputs {
             self.carry_out(client, output);

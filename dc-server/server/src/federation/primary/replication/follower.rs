@@ -202,9 +202,10 @@ impl<'a> PrimaryFollower<'a> {
         raft.confirm_leadership(ReadConsistency::Index).await?;
         let (state, table, index, len) = (raft.view().load(), self.table, meta.index, body.len());
         let compare = move || table.compare(&state, &body, index);
-        let comparison = match len > LARGE_LEN {
-            true => blocking::spawn(compare).await.map_err(InvalidResponse::new)??,
-            false => compare()?,
+        let comparison = if len > LARGE_LEN {
+            blocking::spawn(compare).await.map_err(InvalidResponse::new)??
+        } else {
+            compare()?
         };
         Ok(Response { comparison, index, len })
     }

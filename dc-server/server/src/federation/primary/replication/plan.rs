@@ -185,10 +185,11 @@ fn shares_history<D: RecordDefinition>(local: &RecordTable<D>, primary: &Primary
                 (found.create_index, found.created) == (record.create_index, record.created)
             })
     };
-    match primary.is_empty() {
+    if primary.is_empty() {
         // An unchanged table has the index 0, or 1 in a response.
-        true => primary.index() > 1,
-        false => local.all().any(|record| is_there(record)),
+        primary.index() > 1
+    } else {
+        local.all().any(|record| is_there(record))
     }
 }
 

@@ -151,6 +151,8 @@ impl InboundMessages {
     }
 
     async fn snapshot(&self, chunk: SnapshotChunk) -> Result<Bytes, RaftMessageError> {
+        // A stored snapshot replaces the older ones, which an operator may need after a permanent failure.
+        self.raft.metrics().borrow().running_state.clone().map_err(stopped)?;
         let vote = chunk.vote;
         encode_response(&match self.receiver.take(chunk).await.map_err(stopped)? {
             TransferProgress::Incomplete(offset) => ChunkResponse::GoOn(offset),

@@ -285,7 +285,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         self.recent.lock().truncate(last.map_or(0, |last| last.index + 1));
         self.send(WriterRequest::TruncateAfter(last));
-        Ok(())
+        // The writer ends the run instead of removing a committed entry. openraft must get that error
+        // now, or it would apply the leader's entries to a state with another history.
+        self.stored_state().await.map(drop)
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {

@@ -86,11 +86,11 @@ impl RaftSupervisor {
             let run = self.current.load_full();
             self.observe(&run).await;
             status::publish_stopped(&self.leadership);
+            // An error means that a task of the run has panicked. The run has ended nevertheless.
+            drop(run.stop().await);
             if run.health.failure().is_some_and(|failure| !failure.retry) {
                 return self.stop.cancelled().await;
             }
-            // An error means that a task of the run has panicked. The run has ended nevertheless.
-            drop(run.stop().await);
             if started.elapsed() >= STABLE_AFTER {
                 failures = 0;
             }

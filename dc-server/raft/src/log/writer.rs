@@ -120,9 +120,9 @@ impl LogWriter {
     }
 
     /// Removes the entries after `last`, which the leader does not have. If one of them is
-    /// committed, removes nothing, ends the run with a permanent failure and still returns `Ok`:
-    /// this server's log belongs to another history, because the other servers were recovered
-    /// without it.
+    /// committed, removes nothing, and ends the run with a permanent failure: this server's log belongs
+    /// to another history, because the other servers were recovered without it. Only an I/O error is
+    /// returned as an error.
     fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let first = last.map_or(0, |last| last.index + 1);
         let committed = self.wal.stored_state().committed;

@@ -215,8 +215,16 @@ async fn a_lost_server_that_returns_with_other_data_does_not_take_part() {
     assert!(failure.contains("delete its data_dir"), "{failure}");
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(cluster.raft(lost).failure(), Some(failure), "it does not try again");
-    assert_eq!(get(&cluster.raft(lost).state(), 40), None);
-    cluster.write(leader, set(80)).await.unwrap();
+    let state = cluster.raft(lost).state();
+    assert_eq!([39, 40, 79].map(|key| get(&state, key).is_some()), [true, false, false]);
+
+    // The leader compacts its log, and then has only a snapshot to send.
+    let files = cluster.disk(lost).list().await.unwrap();
+    for i in 0..4 * cluster.snapshot_entries {
+        cluster.write(leader, set(i)).await.unwrap();
+    }
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(cluster.disk(lost).list().await.unwrap(), files);
 }
 
 #[tokio::test(start_paused = true)]

@@ -62,7 +62,7 @@ pub struct HistoryWriter {
     pub history: HealthHistory,
     /// The catalog of each datacenter at the last update, to find the services that have changed
     /// since. The number is the lineage of its state, which changes when the whole state is
-    /// replaced; all services of the new state are then counted again.
+    /// replaced; all services of both states are then counted again.
     catalogs: BTreeMap<Datacenter, (u64, Catalog)>,
     period_began: Duration,
 }
@@ -104,7 +104,12 @@ impl HistoryWriter {
         if before.version() == state.catalog().version() && known.is_some() {
             return;
         }
-        for service in Vec::from_iter(state.catalog().changed_services(before).cloned()) {
+        let mut services = Vec::from_iter(state.catalog().changed_services(before).cloned());
+        if let Some((_, replaced)) = self.catalogs.get(dc).filter(|_| known.is_none()) {
+            // The new state may lack services of the replaced one. Counting a service twice does no harm.
+            services.extend(replaced.changed_services(&empty).cloned());
+        }
+        for service in services {
             consume_budget().await;
             let count = count(&service);
             let counted = health_version(state, &service);
@@ -291,6 +296,8 @@ impl RecentHealth {
 
 #[cfg(test)]
 mod tests {
+    use state::{ReplicatedState, view::StateView};
+
     use super::*;
     use crate::failover::fixture::{TestFederation, dc};
 
@@ -375,6 +382,23 @@ mod tests {
         let view = federation.views().remove(0);
         let current = |name: &str| writer.history.current_count(&dc(1), view.rules(), &name.into());
         assert_eq!(["web", "db"].map(current), [Some(count(2, 2)), None]);
+    }
+
+    #[tokio::test]
+    async fn a_service_that_a_replaced_state_lacks_has_no_instances() {
+        let mut federation = TestFederation::new(1);
+        federation.register(1, "web", "a", 2, 0);
+        let mut writer = HistoryWriter::default();
+        let view = federation.views().remove(0);
+        let mut changed = BTreeSet::new();
+        writer.update(&dc(1), view.rules(), |_| count(2, 2), Duration::ZERO, &mut changed).await;
+
+        let replaced = StateView::default();
+        replaced.replace(ReplicatedState::default());
+        let state = replaced.load();
+        writer.update(&dc(1), &state, |_| count(0, 0), Duration::ZERO, &mut changed).await;
+        let counts = writer.history.counts().map(|(_, _, count)| count);
+        assert_eq!(Vec::from_iter(counts), [count(0, 0)]);
     }
 
     #[test]

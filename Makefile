@@ -66,12 +66,14 @@ export PYTHONDONTWRITEBYTECODE := 1
 
 # The first build is short without incremental state, without the code that unwinds after a panic, and without the
 # features that the crate `tests` adds. Like the release, it has no overflow checks. `make test` builds its own libraries.
+# Optimising `topology` and openraft takes longer than it saves in one drill.
 demo: export CARGO_INCREMENTAL = 0
 demo: export CARGO_PROFILE_DEV_PANIC = abort
 demo: export CARGO_PROFILE_DEV_OVERFLOW_CHECKS = false
 demo: export CARGO_PROFILE_DEV_CODEGEN_UNITS = 2
 demo:
-	$(CARGO) build --locked --package dc-server --bin causeway
+	$(CARGO) build --locked --package dc-server --bin causeway \
+		--config profile.dev.package.topology.opt-level=0 --config profile.dev.package.openraft.opt-level=0
 	target/debug/causeway drill lose-datacenter
 
 # See .cargo/config.toml.

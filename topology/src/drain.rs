@@ -273,7 +273,7 @@ mod tests {
             let latest = |order: Vec<&DatacenterDrain>| {
                 let later = |known, it: &'_ DatacenterDrain| if it.supersedes(&known) {
                     it.clone()
-                    } else {
+                } else {
                     known
                 };
                 order.into_iter().fold(all[0].clone(), later)

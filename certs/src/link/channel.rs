@@ -139,6 +139,7 @@ struct CallGuard<'a> {
 /// Receives the replies of a channel.
 struct Replies {
     channel: Arc<CallChannel>,
+    /// The QUIC connection that the channel belongs to. It counts the replies as signs that the peer is alive.
     connection: Arc<LinkConnection>,
 }
 

@@ -140,7 +140,7 @@ mod tests {
         let served = peers.iter().filter(|(_, has_turn)| *has_turn).count();
         assert!((1950..2100).contains(&served), "100 in each of 20 seconds: {served}");
         let is_early = |(waited, has_turn): &(Duration, bool)| {
-            if has_turn { *waited <= WAIT_MAX / 5 } else { waited.is_zero() }
+            if *has_turn { *waited <= WAIT_MAX / 5 } else { waited.is_zero() }
         };
         assert_eq!(peers[1000..].iter().position(|it| !is_early(it)), None);
     }

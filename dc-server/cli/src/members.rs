@@ -50,7 +50,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if filter.is_none() && members.is_empty() {
         let hint = if call.args.is_set("wan") {
             "This agent is not in the WAN pool, only servers are: use -http-addr to send the \
-                             request to one"
+             request to one"
         } else {
             "No member is visible: the token lacks permission 'node:read'"
         };

@@ -280,7 +280,7 @@ mod tests {
         ) {
             let consistency = if leader {
                 EnvelopeConsistency::Leader
-                } else {
+            } else {
                 EnvelopeConsistency::Any
             };
             let ranked = rank(&candidates, consistency, spread);

@@ -197,11 +197,13 @@ fn request(kind: RecordKind, change: &Change<'_>) -> anyhow::Result<WriteRequest
 
 #[cfg(test)]
 mod tests {
-    use super::{super::record::KeyEntry, *};
+    use answers::kv::KvEntry;
+
+    use super::*;
 
     fn key(value: &str) -> Record {
         let json = json!({ "Key": "k", "Value": value, "Flags": 7 });
-        serde_json::from_value::<KeyEntry>(json).unwrap().into()
+        serde_json::from_value::<KvEntry>(json).unwrap().into()
     }
 
     #[test]

@@ -94,7 +94,7 @@ impl Driver<'_> {
                 }
                 signal = signals.next() => if self.forward(signal) {
                     engine.on_shutdown(Instant::now())
-                    } else {
+                } else {
                     Vec::new()
                 },
             };

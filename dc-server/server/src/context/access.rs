@@ -120,7 +120,7 @@ impl Context {
                 let (answer, current) = (answer?, self.authorize(request, dc)?);
                 Ok(if current.sees_the_same(authorizer) {
                     PermittedAnswer::Current(answer)
-                    } else {
+                } else {
                     PermittedAnswer::Outdated(current)
                 })
             }

@@ -283,12 +283,7 @@ pub(super) fn body(
             let names = names(catalog, &selector);
             if json { json::names(&names) } else { records::write(&names) }
         }
-        LookupSubject::ServiceSummaries => {
-            let of_host = |host| CatalogHost::instances(host).map(move |instance| (host, instance));
-            let found = catalog.hosts().flat_map(of_host);
-            let visible = found.filter(|it| visibility.shows_instance(it));
-            summary::services(home, visible.filter(|it| selector.matches_instance(it)))
-        }
+        LookupSubject::ServiceSummaries => summaries(home, catalog, &selector),
         LookupSubject::Service(name) => {
             let mut found = instances(catalog, name, &selector, |_| true);
             sample.apply(&mut found);
@@ -334,6 +329,13 @@ pub(super) fn body(
 /// Tells whether the checks of an instance permit a lookup of its service's health to return it.
 fn is_shown(found: &PlacedInstance<'_>, only_passing: bool, portion: InstancePortion) -> bool {
     if portion.ignores_checks { is_on_live_node(found) } else { !only_passing || is_passing(found) }
+}
+
+fn summaries(home: &Datacenter, catalog: &Catalog, selector: &RecordSelector<'_>) -> Bytes {
+    let of_host = |host| CatalogHost::instances(host).map(move |instance| (host, instance));
+    let found = catalog.hosts().flat_map(of_host);
+    let visible = found.filter(|it| selector.visibility.shows_instance(it));
+    summary::services(home, visible.filter(|it| selector.matches_instance(it)))
 }
 
 fn nodes<'a>(catalog: &'a Catalog, selector: &RecordSelector<'_>) -> Vec<&'a CatalogHost> {

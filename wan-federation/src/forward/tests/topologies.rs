@@ -354,7 +354,7 @@ proptest! {
             .unwrap();
         let consistency = if leader {
             EnvelopeConsistency::Leader
-            } else {
+        } else {
             EnvelopeConsistency::Any
         };
         runtime.block_on(forward_across(topology, usize::from(!to_origin), consistency))?;

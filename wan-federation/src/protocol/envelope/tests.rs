@@ -166,7 +166,7 @@ proptest! {
             blocking: waits,
             consistency: if leader {
                 EnvelopeConsistency::Leader
-                } else {
+            } else {
                 EnvelopeConsistency::Any
             },
             trace_id: Uuid::from_u128(trace),

@@ -46,9 +46,9 @@ async fn run(mut context: ClientContext, http: HttpClient, route: UpstreamRoute)
             biased;
             Some(ended) = running.next() => calls.push(ended),
             continues = context.next_tick(&mut tick) => if continues {
-                running.push(call(&http, &route, start))
-                } else {
-                break
+                running.push(call(&http, &route, start));
+            } else {
+                break;
             },
         }
     }

@@ -299,13 +299,8 @@ impl Simulation {
                 }
                 None => return,
             },
-            _ => {
-                if self.clients[client].is_finished {
-                    return;
-                } else {
-                    self.engine(client).on_time(now)
-                }
-            }
+            _ if self.clients[client].is_finished => return,
+            _ => self.engine(client).on_time(now),
         };
         for output in outputs {
             self.carry_out(client, output);

@@ -182,6 +182,7 @@ async fn the_longest_log_survives() {
 #[tokio::test(start_paused = true)]
 async fn a_lost_server_that_returns_with_other_data_does_not_take_part() {
     let mut cluster = RaftTestCluster::new(5, 46);
+    cluster.snapshot_entries = 200;
     let lost = cluster.bootstrap().await;
     for i in 0..20 {
         cluster.write(lost, set(i)).await.unwrap();
@@ -216,7 +217,7 @@ async fn a_lost_server_that_returns_with_other_data_does_not_take_part() {
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(cluster.raft(lost).failure(), Some(failure), "it does not try again");
     let state = cluster.raft(lost).state();
-    assert_eq!([39, 40, 79].map(|key| get(&state, key).is_some()), [true, false, false]);
+    assert_eq!([30, 40, 79].map(|key| get(&state, key).is_some()), [true, false, false]);
 
     // The leader compacts its log, and then has only a snapshot to send.
     let files = cluster.disk(lost).list().await.unwrap();

@@ -72,13 +72,19 @@ class Project:
         program = ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
         return run(*program, "-p", NAME, *arguments, cwd=self.directory, stderr=subprocess.DEVNULL)
 
+    def containers(self):
+        ids = run("docker", "ps", "-aq", "-f", f"label=com.docker.compose.project={NAME}").split()
+        return json.loads(run("docker", "inspect", *ids))
+
+    def volumes(self):
+        """Returns the volumes of this project only, because other tests remove their own meanwhile."""
+        return {mount["Name"] for it in self.containers() for mount in it["Mounts"] if mount["Type"] == "volume"}
+
     def states(self):
         """Returns the status and the start time of each service."""
-        ids = run("docker", "ps", "-aq", "-f", f"label=com.docker.compose.project={NAME}").split()
-        containers = json.loads(run("docker", "inspect", *ids))
         return {
             it["Config"]["Labels"]["com.docker.compose.service"]: (it["State"]["Status"], it["State"]["StartedAt"])
-            for it in containers
+            for it in self.containers()
         }
 
     def not_running(self):
@@ -156,7 +162,7 @@ def dry_run(project):
 
 
 def kill(project):
-    before, volumes = project.states(), set(run("docker", "volume", "ls", "-q").split())
+    before, volumes = project.states(), project.volumes()
     probes = {
         "there": http("dc1", "web-dc2"),
         "beside": http("dc1", "web-dc3"),
@@ -170,7 +176,8 @@ def kill(project):
     for text in ["marked dc2 as lost", "web in dc1 moved from dc2 to dc3", "forecast was right"]:
         assert text in answers, answers
     assert {name for name, state in project.states().items() if state != before[name]} == {"agent-dc2", "web-dc2"}
-    assert not project.not_running() and volumes <= set(run("docker", "volume", "ls", "-q").split())
+    assert not project.not_running(), project.not_running()
+    assert volumes and project.volumes() == volumes, volumes
 
 
 def cut(project):

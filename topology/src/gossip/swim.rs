@@ -164,7 +164,7 @@ impl Swim {
         result
     }
 
-    /// Applies member states that did not arrive in a SWIM message, such as those of a pulled
+    /// Applies member states that did not arrive in a SWIM message, such as states from a pulled
     /// member list or the engine's own suspicions. `rebroadcast` spreads those that change
     /// something.
     pub(crate) fn apply(

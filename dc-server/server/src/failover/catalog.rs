@@ -44,7 +44,7 @@ const NODE_LEN: usize = 2048;
 
 impl Failover {
     /// Answers a read of the catalog. If `blocking` has an index, it first waits until the index of
-    /// the answer differs from that one, or the wait time ends.
+    /// the answer differs from `blocking.index`, or the wait time ends.
     pub(super) async fn answer_catalog(
         &self,
         request: &CatalogLookup,

@@ -42,7 +42,7 @@ impl MemberList {
         removal
     }
 
-    /// Removes and returns all members of removed datacenters, except those of this node's own.
+    /// Removes and returns all members of removed datacenters. Members of the local datacenter stay.
     pub(crate) fn drop_removed_members(&mut self) -> Vec<DroppedMember> {
         self.remove_others(|list, _, entry| list.is_removed(&entry.member.profile.dc))
     }

@@ -43,12 +43,12 @@ pub(super) const STATUS_WINDOW: Duration = Duration::from_secs(30);
 
 /// Maximum number of witnesses of all targets, which take about 100 MiB.
 const WITNESSES_MAX: usize = 200_000;
-/// Maximum number of witnesses that one ordinary token, which may not write all services, can
-/// create. It leaves room for the reports of other tokens.
+/// Maximum number of witnesses (services that report errors of a target) for one token that may not
+/// write all services. It leaves room for the reports of other tokens.
 const TOKEN_WITNESSES_MAX: usize = 20_000;
 /// Maximum number of witnesses of one target. The service's own reports are accepted even beyond it.
 const TARGET_WITNESSES_MAX: usize = 64;
-/// Maximum number of witnesses that one ordinary token may create for one target.
+/// Maximum number of witnesses of one target for one token that may not write all services.
 const TARGET_TOKEN_WITNESSES_MAX: usize = 8;
 
 #[derive(Debug, Default)]

@@ -189,8 +189,8 @@ fn voices<'a>(witnesses: impl Iterator<Item = &'a Witness>) -> usize {
     voices.collect_set().len()
 }
 
-/// Returns the lowest error rate that any witness has over its last `samples` samples together; 1
-/// without witnesses. Taking the lowest means that one false report cannot raise the result.
+/// Returns the lowest error rate that any reporting service has over its last `samples` samples, or
+/// 1 if no service reports. With the lowest rate, one false report cannot raise the result.
 fn lowest_rate(witnesses: &[&Witness], samples: usize) -> f64 {
     let rate = |witness: &&Witness| {
         let last = || witness.samples.iter().take(samples);

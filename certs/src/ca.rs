@@ -242,7 +242,8 @@ impl Authority {
             return Err(CertError::KeyMismatch);
         }
         let constraints = NamePermissions::from_certificate(&certificate)?;
-        let (certificate_pem, key_pem) = (certificate_pem.to_owned(), key_pem.to_owned());
+        let certificate_pem = certificate_pem.to_owned();
+        let key_pem = key_pem.to_owned();
         Ok(Self { certificate_pem, key, key_pem, algorithm, constraints })
     }
 
@@ -477,7 +478,8 @@ mod tests {
     #[test]
     fn an_authority_can_be_read_back() {
         let home = tempfile::tempdir().unwrap();
-        let (certificate, key) = (home.path().join("ca.pem"), home.path().join("ca-key.pem"));
+        let certificate = home.path().join("ca.pem");
+        let key = home.path().join("ca-key.pem");
         for algorithm in [KeyAlgorithm::EcdsaP256, KeyAlgorithm::Ed25519] {
             let authority = Authority::create("test", algorithm, now(), 10).unwrap();
             authority.write(&certificate, &key).unwrap();
@@ -510,7 +512,8 @@ mod tests {
             assert!(key.starts_with(head), "not in SEC 1 form");
             assert_eq!(key.lines().count(), 5);
             let der = pem::private_key(key, "").unwrap();
-            let (der, curve) = (der.secret_der(), [0xa0, 10, 6, 8, 42, 134, 72, 206, 61, 3, 1, 7]);
+            let der = der.secret_der();
+            let curve = [0xa0, 10, 6, 8, 42, 134, 72, 206, 61, 3, 1, 7];
             assert!(der.len() == 121 && der[39..51] == curve);
         }
     }

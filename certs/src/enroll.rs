@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn the_message_format_is_stable() {
-        let (signing_request, credentials) = (Bytes::from_static(b"r"), Bytes::from_static(b"c"));
+        let signing_request = Bytes::from_static(b"r");
+        let credentials = Bytes::from_static(b"c");
         let request = encode(&EnrolmentRequest { signing_request, credentials }).unwrap();
         assert_eq!(request, b"\x82\xa3csr\xc4\x01r\xabcredentials\xc4\x01c"[..]);
         let reply = encode(&EnrolmentReply { certificate: "c".into(), settings: Bytes::new() });

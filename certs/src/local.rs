@@ -149,7 +149,8 @@ mod tests {
         let barrier = Arc::new(Barrier::new(8));
         let made: Vec<_> = (0..8)
             .map(|_| {
-                let (directory, barrier) = (directory.clone(), Arc::clone(&barrier));
+                let directory = directory.clone();
+                let barrier = Arc::clone(&barrier);
                 std::thread::spawn(move || {
                     barrier.wait();
                     authority(&directory, now()).unwrap().certificate_pem().to_owned()

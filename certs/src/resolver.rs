@@ -83,7 +83,8 @@ impl HostResolver {
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, reason));
         }
         let (answer, found) = watch::channel(None);
-        let (shared, name) = (self.0.clone(), host.to_owned());
+        let shared = self.0.clone();
+        let name = host.to_owned();
         let thread = thread::Builder::new().name("resolver".to_owned()).stack_size(STACK_LEN);
         thread.spawn(move || {
             let found = shared.look_up(&name);
@@ -122,7 +123,8 @@ mod tests {
     /// dropped, and the number of its lookups.
     fn silent() -> (HostResolver, mpsc::Sender<()>, Arc<AtomicUsize>) {
         let (unblock, blocked) = mpsc::channel::<()>();
-        let (blocked, lookups) = (Mutex::new(blocked), Arc::new(AtomicUsize::new(0)));
+        let blocked = Mutex::new(blocked);
+        let lookups = Arc::new(AtomicUsize::new(0));
         let count = lookups.clone();
         let resolver = HostResolver::new(move |host| {
             count.fetch_add(1, Ordering::Relaxed);

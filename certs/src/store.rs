@@ -431,7 +431,8 @@ mod tests {
     #[test]
     fn replaced_files_are_loaded_once_both_match() {
         let directory = KeyDirectory::new();
-        let (old, new) = (directory.issue(3), directory.issue(7));
+        let old = directory.issue(3);
+        let new = directory.issue(7);
         directory.write("cert.pem", &old.certificate_pem);
         directory.write("key.pem", &old.key_pem);
         let keys = directory.keys().unwrap();
@@ -450,7 +451,8 @@ mod tests {
     #[test]
     fn prepared_files_are_used_after_commit() {
         let directory = KeyDirectory::new();
-        let (old, new) = (directory.issue(3), directory.issue(7));
+        let old = directory.issue(3);
+        let new = directory.issue(7);
         directory.write("cert.pem", &old.certificate_pem);
         directory.write("key.pem", &old.key_pem);
         let keys = directory.keys().unwrap();

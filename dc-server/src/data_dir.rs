@@ -189,7 +189,8 @@ fn check_format(dir: &Path) -> Result<(), DataDirError> {
             let format = words.next().and_then(|word| word.parse().ok());
             match (format, words.next()) {
                 (Some(format), Some(since)) if format > FORMAT => {
-                    let (path, since) = (dir.to_owned(), since.to_owned());
+                    let path = dir.to_owned();
+                    let since = since.to_owned();
                     Err(DataDirError::NewerFormat { path, format, since })
                 }
                 (Some(1..=FORMAT), Some(_)) => Ok(()),

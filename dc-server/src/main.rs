@@ -28,7 +28,9 @@ fn main() -> ExitCode {
             date: option_env!("CAUSEWAY_BUILD_DATE").filter(|date| !date.is_empty()),
         },
     };
-    let (mut input, mut out, mut err) = (io::stdin(), io::stdout(), io::stderr());
+    let mut input = io::stdin();
+    let mut out = io::stdout();
+    let mut err = io::stderr();
     let io = Io::new(&mut input, &mut out, &mut err);
     cli::execute(&start, io)
 }

@@ -368,7 +368,8 @@ fn finish(
     let dir = data_dir.as_ref().map(|dir| dir.path().to_owned());
     tasks.push(Box::pin(metrics::run_node_metrics(me, rpc_client.server_status(), dir)));
     let stop = CancellationToken::new();
-    let (redacted_config, process) = (config.to_redacted_json(), environment.process.clone());
+    let redacted_config = config.to_redacted_json();
+    let process = environment.process.clone();
     let agent = Agent::new(
         settings,
         redacted_config,

@@ -282,7 +282,8 @@ pub(crate) fn freshness(
     now_ms: u64,
     leaderless_since_ms: Option<u64>,
 ) -> EntryFreshness {
-    let (refresh, last_confirmed_ms) = (entry.refresh_state(), entry.last_confirmed_ms());
+    let refresh = entry.refresh_state();
+    let last_confirmed_ms = entry.last_confirmed_ms();
     let (refresh, confirmed_ms) = match (refresh, leaderless_since_ms) {
         (RefreshState::Active, None) => (refresh, now_ms),
         // The query still waits, but at a server that receives no changes.

@@ -62,7 +62,9 @@ struct PathProber {
 /// Checks paths until it is dropped.
 pub async fn run(agent: Arc<Agent>, PathCheckSettings { scope, networks }: PathCheckSettings) {
     let prober = PathProber { networks, resolver: HostResolver::default() };
-    let (mut results, mut has_warned, mut denied_in) = (Vec::new(), false, None);
+    let mut results = Vec::new();
+    let mut has_warned = false;
+    let mut denied_in = None;
     loop {
         sleep(PAUSE).await;
         let request = PathCheckRequest {
@@ -165,7 +167,8 @@ fn no_response() -> io::Error {
 /// A path fails if at least half of the attempts do. One dead instance among several is no failed path.
 fn outcome(attempts: &[Result<(), String>], noun: &str) -> PathOutcome {
     let errors = Vec::from_iter(attempts.iter().filter_map(|attempt| attempt.as_ref().err()));
-    let (failed, tested) = (errors.len(), attempts.len());
+    let failed = errors.len();
+    let tested = attempts.len();
     match errors.first() {
         _ if tested == 0 => PathOutcome::Skipped,
         Some(error) if tested == 1 => PathOutcome::Failed(error.as_str().into()),
@@ -198,7 +201,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let refusing = TcpSocket::new_v4().unwrap();
         refusing.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let (open, dead) = (listener.local_addr().unwrap(), refusing.local_addr().unwrap());
+        let open = listener.local_addr().unwrap();
+        let dead = refusing.local_addr().unwrap();
         assert_eq!(check(&prober(&[]), &[dead, open], false).await, PathOutcome::Open);
         let failed = check(&prober(&[]), &[open, dead, dead, open], false).await;
         let PathOutcome::Failed(text) = failed else { panic!("{failed:?}") };
@@ -210,7 +214,8 @@ mod tests {
     #[tokio::test]
     async fn a_gateway_that_accepts_the_connection_but_reaches_no_instance_fails() {
         let gateway = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (addr, prober) = ([gateway.local_addr().unwrap()], prober(&[]));
+        let addr = [gateway.local_addr().unwrap()];
+        let prober = prober(&[]);
         for (response, is_open) in [(&b"hello"[..], true), (b"", false)] {
             let respond = async {
                 let mut stream = gateway.accept().await.unwrap().0;

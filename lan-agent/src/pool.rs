@@ -315,12 +315,13 @@ impl LanPool {
         let (mut pool, publisher, commands) = channel();
         pool.segment = config.me.segment().into();
         let relay = (!segments.is_empty()).then(EventRelay::new);
-        let (mut further, tasks) = (Vec::new(), FuturesUnordered::new());
+        let mut further = Vec::new();
+        let tasks = FuturesUnordered::new();
         for (segment, index) in segments.into_iter().zip(1..) {
             let socket = packets::bind(packets, segment.bind, &segment.name)?;
             let (sender, inbox) = mpsc::channel(COMMANDS_MAX);
-            let (config, publisher) =
-                (segment.pool_config(&config, index), publisher.for_segment(index));
+            let config = segment.pool_config(&config, index);
+            let publisher = publisher.for_segment(index);
             let driver =
                 LanPoolDriver::new(config, socket, puller.clone(), publisher, relay.clone());
             tasks.push(driver.run(inbox));

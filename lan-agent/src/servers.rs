@@ -438,8 +438,10 @@ mod tests {
 
     #[test]
     fn in_a_crowd_the_next_server_is_only_connected_after_a_failure() {
-        let (mut servers, now) = (servers(7, &[1, 2, 3]), Instant::now());
-        let (all, down) = (servers.all(), ServerPath::Down { reason: "lost".into() });
+        let mut servers = servers(7, &[1, 2, 3]);
+        let now = Instant::now();
+        let all = servers.all();
+        let down = ServerPath::Down { reason: "lost".into() };
         assert_eq!(servers.update_connections(now).connect, all);
         servers.set_crowded(true);
         let mut paths = BTreeMap::new();

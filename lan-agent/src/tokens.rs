@@ -138,7 +138,8 @@ impl AgentTokens {
     /// same length.
     pub fn is_recovery(&self, secret: &Secret) -> bool {
         let current = self.0.current.load();
-        let (expected, given) = (current.agent_recovery.expose(), secret.expose());
+        let expected = current.agent_recovery.expose();
+        let given = secret.expose();
         !expected.is_empty()
             && constant_time::verify_slices_are_equal(expected.as_bytes(), given.as_bytes()).is_ok()
     }
@@ -193,7 +194,8 @@ impl TokenSources {
 
     fn warn_about_conflicts(&self) {
         for name in TokenName::ALL {
-            let (configured, token) = (self.configured.get(name), self.from_api.get(name));
+            let configured = self.configured.get(name);
+            let token = self.from_api.get(name);
             if !configured.is_empty() && !token.is_empty() && configured != token {
                 warn!(
                     token = name.as_str(),

@@ -151,7 +151,8 @@ fn feed_consul_snapshot(bytes: &[u8]) {
 }
 
 fn feed_coordinate_packet(bytes: &[u8]) {
-    let (mut exchange, from) = (RttProber::new(1), ([127, 0, 0, 2], 8301).into());
+    let mut exchange = RttProber::new(1);
+    let from = ([127, 0, 0, 2], 8301).into();
     exchange.ping(Duration::ZERO, &[from]);
     exchange.handle_packet(Duration::from_millis(1), from, bytes, || true);
     assert_eq!(exchange.coordinate().validate(), Ok(()));
@@ -166,8 +167,8 @@ fn feed_event_packet(bytes: &[u8]) {
 }
 
 fn feed_encrypted_packet(bytes: &[u8]) {
-    let (dc, key) =
-        (Datacenter::new("dc1").expect("a valid name"), encryption::EncryptionKey::new(&[7; 16]));
+    let dc = Datacenter::new("dc1").expect("a valid name");
+    let key = encryption::EncryptionKey::new(&[7; 16]);
     let _ = encryption::can_decrypt(&dc, key.expect("a valid key"), bytes);
 }
 

@@ -227,7 +227,8 @@ impl GossipSimulation {
     }
 
     fn apply_outputs(&mut self, node: usize, out: Vec<GossipOutput>) {
-        let (boot, from) = (self.nodes[node].boot, self.nodes[node].profile.addr);
+        let boot = self.nodes[node].boot;
+        let from = self.nodes[node].profile.addr;
         for output in out {
             match output {
                 GossipOutput::Send { to, data } => self.send(from, to, data),

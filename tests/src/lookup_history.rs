@@ -216,7 +216,8 @@ mod tests {
 
     #[test]
     fn lookup_is_consistent_if_correct_at_its_reported_age() {
-        let (dc, changes) = (dc("dc2"), changes());
+        let dc = dc("dc2");
+        let changes = changes();
         let is_valid = |lookup: LookupRecord| is_consistent(&dc, &changes, &lookup);
         assert!(is_valid(lookup(4, 0, &[(1, 2)])));
         assert!(!is_valid(lookup(4, 0, &[(0, 1), (1, 2)])), "an instance that no longer passes");

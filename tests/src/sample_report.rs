@@ -194,14 +194,17 @@ impl SampleReport {
 
 /// Events of one outage.
 fn events(span: &FaultSpan, names: &[String]) -> Vec<DrillEvent> {
-    let (from, to) = (span.from_seconds, span.to_seconds);
+    let from = span.from_seconds;
+    let to = span.to_seconds;
     let event = |at_seconds: f64, kind: EventKind, who: &str, what: &str| DrillEvent {
         at_seconds,
         kind,
         who: who.to_owned(),
         what: what.to_owned(),
     };
-    let (done, observed, decided) = (EventKind::Done, EventKind::Seen, EventKind::Decided);
+    let done = EventKind::Done;
+    let observed = EventKind::Seen;
+    let decided = EventKind::Decided;
     let mut events = vec![
         event(from - 0.021, observed, "server-3.dc1", "received the last response"),
         event(from, done, "dc2", "kill dc2"),

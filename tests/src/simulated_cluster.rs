@@ -280,7 +280,8 @@ impl SimulatedCluster {
 
     /// Injects the faults of a schedule while the simulation runs.
     pub fn start_schedule(&mut self, schedule: &FaultSchedule) {
-        let (runner, changes) = (schedule.runner(), schedule.change_times().into());
+        let runner = schedule.runner();
+        let changes = schedule.change_times().into();
         self.schedule = Some(RunningSchedule { runner, begin: self.now, changes });
     }
 
@@ -392,9 +393,12 @@ impl SimulatedCluster {
         };
         let node = &mut self.nodes[number];
         node.starts += 1;
-        let (raft, client, pool) = (Slot::default(), Slot::default(), Slot::default());
+        let raft = Slot::default();
+        let client = Slot::default();
+        let pool = Slot::default();
         let workload = self.workload.clone();
-        let (starts, ready) = (node.starts, (raft.clone(), client.clone(), pool.clone()));
+        let starts = node.starts;
+        let ready = (raft.clone(), client.clone(), pool.clone());
         let clock = machine.clock();
         machine.spawn(async move {
             let client = match start.me.role {
@@ -446,7 +450,8 @@ impl SimulatedCluster {
 }
 
 fn empty_disk(seed: u64) -> MemoryDisk {
-    let (min, max) = (Duration::from_micros(100), Duration::from_millis(8));
+    let min = Duration::from_micros(100);
+    let max = Duration::from_millis(8);
     MemoryDisk::new(Some(FlushLatency { min, max, seed }))
 }
 

@@ -60,7 +60,8 @@ impl ServerId {
     /// number.
     pub fn name(self) -> NodeName {
         let letter = |n: u8| char::from(b'a' + n);
-        let (high, low) = ((self.dc - 1) / 26, (self.dc - 1) % 26);
+        let high = (self.dc - 1) / 26;
+        let low = (self.dc - 1) % 26;
         let name = match high {
             0 => format!("{}{}", letter(low), self.number),
             _ => format!("{}{}{}", letter(high - 1), letter(low), self.number),

@@ -115,11 +115,33 @@ impl Source {
         }
         found
     }
+
+    /// Returns the positions of statements such as `let (a, b) = (x, y);`, which build a tuple only to take it apart.
+    pub fn packed_bindings(&self) -> Vec<usize> {
+        let is_packed = |position: &usize| {
+            let value = after_parentheses(&self.code[position + "let".len()..])
+                .and_then(|rest| rest.trim_start().strip_prefix('='));
+            value.and_then(after_parentheses).is_some_and(|rest| rest.starts_with(';'))
+        };
+        self.occurrences("let").into_iter().filter(is_packed).collect()
+    }
+}
+
+/// Skips the pair of parentheses at the start of the code; `None` if the code starts with something else.
+fn after_parentheses(code: &str) -> Option<&str> {
+    let inside = code.trim_start().strip_prefix('(')?;
+    let mut depth = 1;
+    let end = inside.find(|c| {
+        depth += i32::from(c == '(') - i32::from(c == ')');
+        depth == 0
+    })?;
+    Some(&inside[end + 1..])
 }
 
 /// Returns the first names of the paths in a list of imports, up to its closing brace.
 fn names_in_list(list: &str) -> impl Iterator<Item = &str> {
-    let (mut depth, mut is_first) = (0, true);
+    let mut depth = 0;
+    let mut is_first = true;
     list.char_indices()
         .map_while(move |(position, c)| {
             let starts = depth == 0 && is_first && c.is_alphabetic();
@@ -142,7 +164,8 @@ fn identifier(text: &str) -> Option<&str> {
 
 /// Returns the end of the item that starts at `from`: after its body or its semicolon.
 fn body_end(code: &[u8], from: usize) -> usize {
-    let (mut braces, mut others) = (0_usize, 0_usize);
+    let mut braces = 0_usize;
+    let mut others = 0_usize;
     for (offset, byte) in code[from..].iter().enumerate() {
         match byte {
             b'(' | b'[' => others += 1,
@@ -225,7 +248,8 @@ fn utf8_len(first: u8) -> usize {
 }
 
 fn block_comment(rest: &[u8]) -> usize {
-    let (mut depth, mut at) = (0_usize, 0);
+    let mut depth = 0_usize;
+    let mut at = 0;
     while at < rest.len() {
         match &rest[at..] {
             [b'/', b'*', ..] => (depth, at) = (depth + 1, at + 2),
@@ -316,6 +340,16 @@ mod tests {
     fn test_items_are_not_counted() {
         let found = source("//! doc\nfn a() {}\n#[cfg(test)]\nmod tests {\n  fn b() {}\n}\n");
         assert_eq!(found.lines_without_tests(), 2);
+    }
+
+    #[test]
+    fn only_tuples_that_are_taken_apart_at_once_are_packed_bindings() {
+        let found = source(
+            "let (a, b) = pair();\nlet (a, mut b) =\n(f(1), \")\");\nlet (a, b) = (x + y).sin_cos();\n\
+             let (Some(a), Some(b)) = (x, y) else { return };",
+        );
+        let lines = found.packed_bindings().into_iter().map(|position| found.line(position));
+        assert_eq!(lines.collect::<Vec<_>>(), [2]);
     }
 
     #[test]

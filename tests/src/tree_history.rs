@@ -113,8 +113,8 @@ impl TreeRecord {
         let consistency = modes[rng.random_range(0..modes.len())];
         let mut blocking = None;
         loop {
-            let (begin, list) =
-                (store.now(), Operation::Read(RecordRead::KvList { prefix: ITEMS.to_owned() }));
+            let begin = store.now();
+            let list = Operation::Read(RecordRead::KvList { prefix: ITEMS.to_owned() });
             if let Ok(answer) = store.call(list, consistency, blocking).await {
                 let index = answer.meta.index;
                 let items = entries(&answer).into_iter().map(|(key, it)| (key, version(&it)));

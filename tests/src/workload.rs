@@ -277,7 +277,8 @@ impl WorkloadRecord {
         let stale_read = StaleRead { client, key: key.to_owned(), begin, last_contact, index };
         self.0.freshness.lock().record_stale_read(stale_read);
         if store.is_one_server() && result.index < view.stale_index {
-            let (before, index) = (view.stale_index, result.index);
+            let before = view.stale_index;
+            let index = result.index;
             self.record_violation(format!(
                 "{key}: client {client} read index {index} after index {before}"
             ));
@@ -295,7 +296,8 @@ impl WorkloadRecord {
 
     fn record_value(&self, key: &str, entry: Option<&StoredValue>) -> Option<RegisterValue> {
         let entry = entry?;
-        let (value, index) = (number_of(entry), entry.modify_index);
+        let value = number_of(entry);
+        let index = entry.modify_index;
         let mut indexes = self.0.indexes.lock();
         let first = *indexes.entry((key.to_owned(), value)).or_insert(index);
         if first != index {
@@ -357,7 +359,8 @@ impl Workload {
         keys: u64,
     ) -> Self {
         let record = WorkloadRecord::new(prefix, keys);
-        let (mut tasks, begin) = (JoinSet::new(), Instant::now());
+        let mut tasks = JoinSet::new();
+        let begin = Instant::now();
         for (number, agent) in agents.enumerate() {
             let is_server = agent.config["server"] == true;
             let store = HttpStore {

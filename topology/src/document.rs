@@ -74,7 +74,8 @@ impl<'t, 'a> DocumentSection<'t, 'a> {
 
     /// Creates an error for a key.
     pub fn error(&self, key: &str, reason: impl Into<String>) -> DocumentError {
-        let (line, key) = (self.line(key), Some(format!("{}{key}", self.path)));
+        let line = self.line(key);
+        let key = Some(format!("{}{key}", self.path));
         DocumentError { line, key, reason: reason.into() }
     }
 
@@ -112,7 +113,8 @@ impl<'t, 'a> DocumentSection<'t, 'a> {
         let table = value
             .as_table()
             .ok_or_else(|| self.error(key, format!("must be written as [{}{key}]", self.path)))?;
-        let (at, path) = (self.table[key].span(), format!("{}{key}.", self.path));
+        let at = self.table[key].span();
+        let path = format!("{}{key}.", self.path);
         Ok(Some(DocumentSection { text: self.text, path, at, table }))
     }
 
@@ -199,7 +201,8 @@ impl<'t, 'a> DocumentSection<'t, 'a> {
         if range.contains(&parsed) {
             return Ok(Some(parsed));
         }
-        let (least, most) = (duration::format(*range.start()), duration::format(*range.end()));
+        let least = duration::format(*range.start());
+        let most = duration::format(*range.end());
         Err(self.error(key, format!("must be from {least} to {most}")))
     }
 
@@ -207,7 +210,8 @@ impl<'t, 'a> DocumentSection<'t, 'a> {
     pub fn check_unique(sections: &[Self], key: &str) -> Result<(), DocumentError> {
         let mut lines = BTreeMap::new();
         for section in sections {
-            let (name, line) = (section.text(key)?, section.line(key));
+            let name = section.text(key)?;
+            let line = section.line(key);
             if let Some(first) = lines.insert(name.to_ascii_lowercase(), line) {
                 let reason = format!("{name:?} is already defined in line {first}");
                 return Err(section.error(key, reason));

@@ -38,7 +38,8 @@ fn links(plan: &TopologyPlan) -> Vec<MapLink<'_>> {
         others.map(move |other| (*one, *other))
     });
     let link = |(one, other): (_, _)| {
-        let (forward, backward) = (plan.links.quality(one, other), plan.links.quality(other, one));
+        let forward = plan.links.quality(one, other);
+        let backward = plan.links.quality(other, one);
         MapLink { one, other, forward, backward }
     };
     pairs.map(link).collect()

@@ -51,7 +51,9 @@ mod tests {
 
     #[test]
     fn the_highest_epoch_applies_and_then_the_first_name() {
-        let (first, second, other) = (primary(1, "dc3"), primary(2, "dc3"), primary(2, "dc2"));
+        let first = primary(1, "dc3");
+        let second = primary(2, "dc3");
+        let other = primary(2, "dc2");
         assert!(second.supersedes(&first) && other.supersedes(&second));
         assert!(!first.supersedes(&second) && !second.supersedes(&other));
         assert!(!first.supersedes(&first));
@@ -60,7 +62,8 @@ mod tests {
 
     #[test]
     fn configured_primaries_never_replace_each_other() {
-        let (one, two) = (primary(0, "dc1"), primary(0, "dc2"));
+        let one = primary(0, "dc1");
+        let two = primary(0, "dc2");
         assert!(!one.supersedes(&two) && !two.supersedes(&one));
         assert!(primary(1, "dc3").supersedes(&one));
     }

@@ -102,12 +102,14 @@ impl VoterLayout {
 
     /// Returns how the rule is violated, and what to do.
     pub fn violation(&self) -> Option<String> {
-        let (all, largest) = (self.voters(), self.0.iter().max_by_key(|site| site.voters)?);
+        let all = self.voters();
+        let largest = self.0.iter().max_by_key(|site| site.voters)?;
         if let Some(unknown) = self.0.iter().find(|site| site.site.is_none()) {
             let count = unknown.voters;
             return Some(format!("{count} of {all} voters have no site: set site on all servers"));
         }
-        let (name, count) = (largest.site.as_ref()?, largest.voters);
+        let name = largest.site.as_ref()?;
+        let count = largest.voters;
         let advice = match self.0.len() {
             1 | 2 => TOO_FEW_SITES,
             _ => "add a server in another site",

@@ -208,7 +208,8 @@ impl Federation {
         let start = Instant::now();
         let state = FederationState::new(config.boot);
         let transport = Arc::new(LinkEnvelopeTransport(endpoint.clone()));
-        let (dc, table) = (me.dc.clone(), state.table.clone());
+        let dc = me.dc.clone();
+        let table = state.table.clone();
         let forwarder = Arc::new(Forwarder::new(dc, config.detours, start, table, transport));
         let metrics = Arc::new(FederationMetrics::resolve());
         let (sender, inbox) = mpsc::channel(INBOX_MAX);
@@ -238,7 +239,8 @@ impl Federation {
     /// its connection close, and repeats the request at another server.
     pub async fn forward(&self, envelope: Envelope) -> Result<Forwarded, ForwardError> {
         let asked = Instant::now();
-        let (dc, deadline) = (envelope.dc.clone(), envelope.deadline);
+        let dc = envelope.dc.clone();
+        let deadline = envelope.deadline;
         let result = self.0.forwarder.forward(envelope).await;
         if let Err(error) = &result
             && self.0.is_stopping.load(Ordering::SeqCst)
@@ -284,7 +286,8 @@ impl Federation {
     /// nearest datacenter first. They are fallback servers for clients that cannot reach any server
     /// of this datacenter.
     pub fn servers_with_tag(&self, tag: &str) -> Vec<(Datacenter, NodeName, SocketAddr)> {
-        let (members, table) = (self.members(), self.0.state.table.load());
+        let members = self.members();
+        let table = self.0.state.table.load();
         let has_tag = |server: &&RemoteServer| {
             let mut profiles = members.iter().map(|member| &member.profile);
             profiles

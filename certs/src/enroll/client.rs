@@ -287,7 +287,8 @@ mod tests {
     fn certificates_are_renewed_after_two_thirds_of_their_validity() {
         let not_before = OffsetDateTime::from_unix_timestamp(1_800_000_000).unwrap();
         let hours = time::Duration::hours;
-        let (serial, common_name) = (String::new(), String::new());
+        let serial = String::new();
+        let common_name = String::new();
         let not_after = not_before + hours(72);
         let validity = CertificateValidity { not_before, not_after, serial, common_name };
         let after = |advance| (renewal_time(&validity, advance) - not_before).whole_minutes();

@@ -123,7 +123,8 @@ impl HttpsConnector {
         let mut tls = match &config.client_certificate {
             None => builder.with_no_client_auth(),
             Some((certificate, key)) => {
-                let (certificate, key) = (certificate.clone(), key.clone());
+                let certificate = certificate.clone();
+                let key = key.clone();
                 let own = KeyFiles { certificate, key, authorities: Vec::new() }.read()?;
                 let own = own.certified_key(&provider)?;
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own)))
@@ -208,7 +209,8 @@ fn verifier(
         ServerVerification::Disabled => None,
     };
     let trusted = texts.map(|texts| TrustedCertificates::parse(&texts)).transpose()?;
-    let (provider, algorithms) = (Arc::clone(provider), Arc::clone(provider));
+    let algorithms = Arc::clone(provider);
+    let provider = Arc::clone(provider);
     let rule: Box<ServerRule> =
         Box::new(move |end_entity, intermediates, name, now| match &trusted {
             Some(trusted) => trusted.verify(&algorithms, end_entity, intermediates, name, now),

@@ -79,7 +79,8 @@ impl HttpsTestSetup {
     /// Issues the same certificate as `tls cert create -cli`. Returns its files.
     fn issue_for_tool(&self, name: &str) -> (PathBuf, PathBuf) {
         let issued = self.authority.issue_for_tool("cli.dc1.consul", &[], now(), 30).unwrap();
-        let (cert, key) = (format!("{name}.pem"), format!("{name}-key.pem"));
+        let cert = format!("{name}.pem");
+        let key = format!("{name}-key.pem");
         self.write(&cert, &issued.certificate_pem);
         self.write(&key, &issued.key_pem);
         (self.path(&cert), self.path(&key))
@@ -134,7 +135,8 @@ async fn only_names_in_the_certificate_are_accepted() {
 
 #[tokio::test]
 async fn a_server_of_another_authority_is_rejected_unless_verification_is_off() {
-    let (setup, other) = (HttpsTestSetup::new(), HttpsTestSetup::new());
+    let setup = HttpsTestSetup::new();
+    let other = HttpsTestSetup::new();
     let acceptor = setup.acceptor(ClientAuthMode::Disabled);
     let (served, rejected) = exchange(&acceptor, &other.trust(), "localhost").await;
     assert!(rejected.unwrap_err().contains("issued by an unknown authority"));
@@ -255,7 +257,8 @@ async fn the_best_common_protocol_is_negotiated() {
 
 #[tokio::test]
 async fn client_certificates_are_required_when_configured() {
-    let (setup, other) = (HttpsTestSetup::new(), HttpsTestSetup::new());
+    let setup = HttpsTestSetup::new();
+    let other = HttpsTestSetup::new();
     let acceptor = setup.acceptor(ClientAuthMode::Required);
     let (rejected, called) = exchange(&acceptor, &setup.trust(), "localhost").await;
     assert!(

@@ -55,7 +55,8 @@ impl ClientHelloAssembler {
     pub fn new(dcid: &[u8]) -> Self {
         let suite = TLS13_AES_128_GCM_SHA256.tls13().and_then(|suite| suite.quic_suite());
         let keys = suite.map(|suite| suite.keys(dcid, Side::Server, Version::V1).remote);
-        let (bytes, arrived) = (Vec::new(), Vec::new());
+        let bytes = Vec::new();
+        let arrived = Vec::new();
         Self { dcid: dcid.to_vec(), keys, packets: 0, bytes, arrived }
     }
 
@@ -156,7 +157,8 @@ impl ClientHelloAssembler {
 /// Returns the server name in the first bytes of a TCP connection in lower case, as soon as they
 /// contain the whole ClientHello. It can be split over several records (RFC 8446, section 5.1).
 pub fn server_name_in_records(bytes: &[u8]) -> Result<Option<String>, ClientHelloError> {
-    let (mut reader, mut message) = (ByteReader::new(bytes), Vec::new());
+    let mut reader = ByteReader::new(bytes);
+    let mut message = Vec::new();
     for _ in 0..PACKETS_MAX {
         let Some(kind) = reader.number(1) else { return Ok(None) };
         if kind != HANDSHAKE_RECORD {
@@ -181,7 +183,8 @@ fn server_name_in_message(bytes: &[u8]) -> Result<Option<String>, ClientHelloErr
     if reader.remaining() < MESSAGE_HEADER_LEN {
         return Ok(None);
     }
-    let (kind, len) = (reader.number(1), reader.number(3));
+    let kind = reader.number(1);
+    let len = reader.number(3);
     let len =
         len.and_then(|len| usize::try_from(len).ok()).ok_or(ClientHelloError::NotClientHello)?;
     if kind != Some(1) {
@@ -209,13 +212,15 @@ fn server_name(hello: &[u8]) -> Option<Option<&[u8]>> {
     let _compressions = reader.prefixed(1)?;
     let mut extensions = ByteReader::new(reader.prefixed(2)?);
     while extensions.remaining() > 0 {
-        let (kind, body) = (extensions.number(2)?, extensions.prefixed(2)?);
+        let kind = extensions.number(2)?;
+        let body = extensions.prefixed(2)?;
         if kind != 0 {
             continue;
         }
         let mut names = ByteReader::new(ByteReader::new(body).prefixed(2)?);
         while names.remaining() > 0 {
-            let (kind, name) = (names.number(1)?, names.prefixed(2)?);
+            let kind = names.number(1)?;
+            let name = names.prefixed(2)?;
             if kind == 0 {
                 return Some(Some(name));
             }

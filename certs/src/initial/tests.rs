@@ -36,7 +36,8 @@ async fn first_flight(groups: Vec<&'static dyn SupportedKxGroup>, name: &str) ->
     let server = UdpSocket::bind(any).await.unwrap();
     let endpoint = Endpoint::client(any).unwrap();
     let _connecting = endpoint.connect_with(client, server.local_addr().unwrap(), name).unwrap();
-    let (mut datagrams, mut buffer) = (Vec::new(), [0; 2048]);
+    let mut datagrams = Vec::new();
+    let mut buffer = [0; 2048];
     // The client retransmits only later.
     while let Ok(len) = timeout(Duration::from_millis(150), server.recv(&mut buffer)).await {
         datagrams.push(buffer[..len.unwrap()].to_vec());
@@ -108,7 +109,8 @@ async fn truncated_and_modified_packets_are_rejected() {
 
 #[tokio::test]
 async fn packets_of_another_handshake_are_rejected() {
-    let (one, other) = (classic().await, classic().await);
+    let one = classic().await;
+    let other = classic().await;
     assert_eq!(hello(&one).add_datagram(&other), Err(ClientHelloError::InvalidPacket));
 }
 

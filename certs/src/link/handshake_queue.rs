@@ -107,9 +107,11 @@ mod tests {
 
     /// Lets a peer arrive after each `spacing`. Returns how long each one has waited, and whether it got a turn.
     async fn arrive(peers: usize, spacing: Duration, cost: Duration) -> Vec<(Duration, bool)> {
-        let (queue, mut handshakes) = (Arc::new(HandshakeQueue::new()), Vec::new());
+        let queue = Arc::new(HandshakeQueue::new());
+        let mut handshakes = Vec::new();
         for _ in 0..peers {
-            let (queue, began) = (Arc::clone(&queue), Instant::now());
+            let queue = Arc::clone(&queue);
+            let began = Instant::now();
             handshakes.push(tokio::spawn(async move {
                 let turn = if queue.admit() { queue.wait().await } else { None };
                 let Some(turn) = turn else { return (began.elapsed(), false) };

@@ -123,7 +123,8 @@ mod tests {
 
     #[test]
     fn peers_start_with_different_gateways() {
-        let (failures, gateways) = (GatewayFailures::default(), [addr(1), addr(2)]);
+        let failures = GatewayFailures::default();
+        let gateways = [addr(1), addr(2)];
         let first: BTreeSet<_> =
             (10..30).map(|peer| failures.order(addr(peer), &gateways)[0]).collect();
         assert_eq!(first.len(), 2);
@@ -132,7 +133,8 @@ mod tests {
 
     #[test]
     fn failed_gateways_are_tried_last() {
-        let (mut failures, gateways) = (GatewayFailures::default(), [addr(1), addr(2), addr(3)]);
+        let mut failures = GatewayFailures::default();
+        let gateways = [addr(1), addr(2), addr(3)];
         let now = Instant::now();
         let first = failures.order(addr(10), &gateways)[0];
         failures.failed(now, first);
@@ -147,7 +149,8 @@ mod tests {
     #[test]
     fn server_names_ignore_case() {
         let mut routes = GatewayRoutes::default();
-        let (dc, node) = (Datacenter::new("dc2").unwrap(), NodeName::new("S1").unwrap());
+        let dc = Datacenter::new("dc2").unwrap();
+        let node = NodeName::new("S1").unwrap();
         routes.add_peer(&dc, &node, addr(1));
         let peer = |role, name| Identity::new(dc.clone(), role, Some(NodeName::new(name).unwrap()));
         assert_eq!(routes.addr_of(&peer(topology::NodeRole::Server, "s1")), Some(addr(1)));

@@ -294,7 +294,8 @@ mod tests {
     }
 
     fn web() -> ServiceIdentity {
-        let (trust_domain, service) = (DOMAIN.to_owned(), "web".to_owned());
+        let trust_domain = DOMAIN.to_owned();
+        let service = "web".to_owned();
         ServiceIdentity { trust_domain, dc: Datacenter::new("dc1").unwrap(), service }
     }
 
@@ -316,7 +317,8 @@ mod tests {
 
     #[test]
     fn a_leaf_is_only_valid_with_its_root_and_until_its_issuer_expires() {
-        let (root, other) = (root(), root());
+        let other = root();
+        let root = root();
         let leaf = chain(&intermediate(&root), DAY * 100);
         assert_eq!(verify_leaf(&leaf, root.certificate_pem(), now()).unwrap(), web());
         assert!(verify_leaf(&leaf, other.certificate_pem(), now()).is_err());
@@ -326,7 +328,8 @@ mod tests {
 
     #[test]
     fn a_root_or_its_intermediate_cross_signs_the_next_root() {
-        let (old, new) = (root(), root());
+        let old = root();
+        let new = root();
         let leaf = chain(&intermediate(&new), DAY);
         let by_root = old.cross_sign(new.certificate_pem(), DOMAIN, now()).unwrap();
         let signer = intermediate(&old);
@@ -341,7 +344,8 @@ mod tests {
 
     #[test]
     fn a_leaf_is_not_a_root() {
-        let (key, root) = (MeshKey::generate().unwrap(), root());
+        let key = MeshKey::generate().unwrap();
+        let root = root();
         let leaf = root.sign_leaf_for_hosts(&key.public_der, &web(), &[], now(), DAY).unwrap();
         let error = MeshAuthority::load(&leaf, &key.private_pem).unwrap().check_root().unwrap_err();
         assert!(error.to_string().contains("not the certificate of a CA"), "{error}");

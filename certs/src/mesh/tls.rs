@@ -256,8 +256,10 @@ impl MeshTls {
     }
 
     fn verifier(&self, destination: Destination<'_>) -> ServerVerifier {
-        let (provider, roots) = (self.client.crypto_provider().clone(), self.roots.clone());
-        let (service, dc) = (destination.service.to_owned(), destination.dc.to_owned());
+        let provider = self.client.crypto_provider().clone();
+        let roots = self.roots.clone();
+        let service = destination.service.to_owned();
+        let dc = destination.dc.to_owned();
         let rule: Box<ServerRule> = Box::new(move |leaf, intermediates, _name, now| {
             verify_chain(&provider, &roots, leaf, intermediates, now)?;
             let found = ServiceIdentity::from_certificate(leaf).map_err(rejection)?;

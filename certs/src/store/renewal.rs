@@ -180,7 +180,8 @@ impl<K: LoadedKeys> ReloadableKeys<K> {
     }
 
     fn report_expiry(&self, warned: &mut Option<Instant>) {
-        let (current, now) = (self.current(), self.0.clock.now());
+        let current = self.current();
+        let now = self.0.clock.now();
         let validity = current.validity();
         let left = validity.not_after - now;
         self.0.expires.set(left.as_seconds_f64());
@@ -192,7 +193,9 @@ impl<K: LoadedKeys> ReloadableKeys<K> {
             return;
         }
         *warned = Some(Instant::now());
-        let (owner, expires, from) = (K::OWNER, validity.not_after, self.0.source.load());
+        let owner = K::OWNER;
+        let expires = validity.not_after;
+        let from = self.0.source.load();
         let remedy = match &**from {
             KeySource::Secret(keys) if keys.files.is_none() => "check the file of the secret",
             KeySource::Files(_) | KeySource::Secret(_) => "replace its files, no restart needed",
@@ -227,7 +230,8 @@ mod tests {
     fn interval_after(days: f64, of: f64) -> Option<Duration> {
         let not_before = OffsetDateTime::from_unix_timestamp(1_800_000_000).unwrap();
         let date = |days: f64| not_before + time::Duration::seconds_f64(days * 86_400.0);
-        let (serial, common_name) = (String::new(), String::new());
+        let serial = String::new();
+        let common_name = String::new();
         let validity = CertificateValidity { not_before, not_after: date(of), serial, common_name };
         warning_interval(&validity, date(days))
     }

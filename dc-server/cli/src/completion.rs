@@ -160,7 +160,9 @@ mod tests {
             env: BTreeMap::from([("HOME".to_owned(), home.display().to_string())]),
             ..StartContext::default()
         };
-        let (mut input, mut out, mut err) = (io::empty(), Vec::new(), Vec::new());
+        let mut input = io::empty();
+        let mut out = Vec::new();
+        let mut err = Vec::new();
         let io = Io::new(&mut input, &mut out, &mut err);
         let code = crate::execute(&start, io);
         let err = String::from_utf8(err).unwrap();

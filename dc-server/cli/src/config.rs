@@ -45,7 +45,8 @@ fn write(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let path = call.required_argument("FILE")?;
     let cas = strict_cas(call.args)?;
     let entry = read_entry(call, path)?;
-    let (kind, name) = (text_field(&entry, "kind"), text_field(&entry, "name"));
+    let kind = text_field(&entry, "kind");
+    let name = text_field(&entry, "name");
     let query = cas.as_deref().map(|index| ("cas", index));
     let is_written = call
         .client()?
@@ -74,7 +75,8 @@ pub(super) const READ: CliCommand = CliCommand {
 };
 
 fn read(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let (kind, name) = (call.required_flag("kind")?, call.required_flag("name")?);
+    let kind = call.required_flag("kind")?;
+    let name = call.required_flag("name")?;
     let entry: Value = call
         .client()?
         .get(&format!("/v1/config/{kind}/{name}"), &[])
@@ -148,7 +150,8 @@ fn kind_and_name(call: &mut Invocation<'_>) -> anyhow::Result<(String, String)> 
         bail!(usage_error("-filename cannot be combined with -kind or -name."));
     }
     let entry = read_entry(call, path)?;
-    let (kind, name) = (text_field(&entry, "kind"), text_field(&entry, "name"));
+    let kind = text_field(&entry, "kind");
+    let name = text_field(&entry, "name");
     if kind.is_empty() || name.is_empty() {
         bail!("{path}: kind or name is missing");
     }

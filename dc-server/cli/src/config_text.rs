@@ -237,7 +237,8 @@ mod tests {
     fn files_are_read_as_windows_programs_write_them() {
         let dir = tempfile::tempdir().unwrap();
         let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
-        let (json, hcl) = ("{\"domain\": \"a\"}", "# a\r\ndomain = \"a\"\r\n");
+        let json = "{\"domain\": \"a\"}";
+        let hcl = "# a\r\ndomain = \"a\"\r\n";
         for (name, bytes) in [
             ("a.json", format!("\u{feff}{json}").into_bytes()),
             ("a.json", utf16(&format!("\u{feff}{json}"))),

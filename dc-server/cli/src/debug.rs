@@ -115,7 +115,8 @@ fn options(args: &ParsedArgs, now: OffsetDateTime) -> anyhow::Result<DebugOption
         Some(text) => duration::parse(text)
             .map_err(|error| anyhow!("invalid value {text:?} for flag -{flag}: {error}")),
     };
-    let (duration, interval) = (time("duration", DURATION)?, time("interval", INTERVAL)?);
+    let duration = time("duration", DURATION)?;
+    let interval = time("interval", INTERVAL)?;
     ensure!(
         interval >= INTERVAL_MIN,
         "interval must not be shorter than {}",

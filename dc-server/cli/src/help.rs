@@ -23,7 +23,8 @@ const UNSUPPORTED: &[(&str, &str)] = &[
 
 /// Handles a command line that does not start with a command: a group, or an unknown name.
 pub(super) fn without_command(start: &StartContext, io: &mut Io<'_>) -> io::Result<u8> {
-    let (args, program) = (&start.args, &start.program);
+    let args = &start.args;
+    let program = &start.program;
     let group = find_group(args);
     let rest = &args[group.map_or(0, |group| group.split(' ').count())..];
     let Some(name) = rest.first() else {

@@ -89,7 +89,8 @@ pub(super) const DELETE: CliCommand = CliCommand {
 fn delete(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
     let intention = find(&mut client, &call.args.positional)?;
-    let (source, destination) = (service(&intention, "Source"), service(&intention, "Destination"));
+    let source = service(&intention, "Source");
+    let destination = service(&intention, "Destination");
     client.delete(EXACT, &pair(&source, &destination)).read_body("Error deleting the intention")?;
     call.print("Intention deleted.")
 }
@@ -245,6 +246,7 @@ fn effect(intention: &Value) -> String {
 
 /// Returns a line such as `web => db (allow)`.
 fn summary(intention: &Value) -> String {
-    let (source, destination) = (service(intention, "Source"), service(intention, "Destination"));
+    let source = service(intention, "Source");
+    let destination = service(intention, "Destination");
     escape(&format!("{source} => {destination} ({})", effect(intention))).into_owned()
 }

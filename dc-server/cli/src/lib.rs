@@ -234,7 +234,8 @@ impl CliCommand {
         run: fn(Vec<String>, StartContext) -> CommandFuture,
     ) -> Self {
         let run = CommandRunner::LongRunning(LongRunning { help, run });
-        let (flags, arguments) = (Vec::new as fn() -> Vec<Flag>, ArgumentCount::None);
+        let flags = Vec::new as fn() -> Vec<Flag>;
+        let arguments = ArgumentCount::None;
         Self { name, about, usage: "", arguments, help: "", flags, api: Api::None, run }
     }
 

@@ -141,7 +141,8 @@ pub fn start_with_syslog(
     let (filter, handle) = reload::Layer::new(filter_for(config.level));
     let mut outputs = Vec::new();
     if !config.file.as_ref().is_some_and(|file| is_stdout(&file.path)) {
-        let (writer, colours) = (stdout.clone(), io::stdout().is_terminal());
+        let writer = stdout.clone();
+        let colours = io::stdout().is_terminal();
         outputs.push(format_layer(config.json, colours, move || writer.clone()));
     }
     if let Some(writer) = file.clone() {

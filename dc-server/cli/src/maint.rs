@@ -28,8 +28,10 @@ pub(super) const COMMAND: CliCommand = CliCommand {
 };
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let (enable, disable) = (call.args.is_set("enable"), call.args.is_set("disable"));
-    let (service, reason) = (call.args.value("service"), call.args.value("reason"));
+    let enable = call.args.is_set("enable");
+    let disable = call.args.is_set("disable");
+    let service = call.args.value("service");
+    let reason = call.args.value("reason");
     ensure!(!enable || !disable, usage_error("Only one of -enable or -disable may be given."));
     ensure!(enable || reason.is_none(), usage_error("-reason can only be used with -enable."));
     if !enable && !disable {
@@ -62,7 +64,8 @@ fn show(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             "" => ("Node", "Name:", text(check, "Node")),
             id => ("Service", "ID:", id),
         };
-        let (id, reason) = (escape(id), escape(text(check, "Notes")));
+        let id = escape(id);
+        let reason = escape(text(check, "Notes"));
         call.print(format!("{kind}:\n  {label:<7} {id}\n  Reason: {reason}\n"))?;
     }
     Ok(())

@@ -48,7 +48,8 @@ fn exit_code(code: ExitCode) -> u8 {
 }
 
 fn run_cli(args: &[&str], env: &[(&str, &str)], input: &str) -> CommandOutput {
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     let mut input = input.as_bytes();
     let io = Io::new(&mut input, &mut out, &mut err);
     let code = exit_code(execute(&start("causeway", args, env), io));
@@ -322,7 +323,8 @@ fn keygen_creates_random_32_byte_keys() {
 }
 
 fn run_cli_in(dir: &Path, args: &[&str]) -> CommandOutput {
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     let mut input = "".as_bytes();
     let io = Io::new(&mut input, &mut out, &mut err);
     let start = StartContext { working_dir: dir.to_owned(), ..start("causeway", args, &[]) };
@@ -478,7 +480,8 @@ fn requested_help_goes_to_stdout_and_usage_errors_to_stderr() {
 
 #[test]
 fn help_uses_the_name_of_the_executable() {
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     let mut input = "".as_bytes();
     let io = Io::new(&mut input, &mut out, &mut err);
     assert_eq!(exit_code(execute(&start("consul", &["keygen", "-h"], &[]), io)), 0);

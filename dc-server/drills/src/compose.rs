@@ -252,8 +252,10 @@ pub async fn start(
     now: OffsetDateTime,
 ) -> Result<LocalFederation, RenderError> {
     let run = RunDir::create(None, &std::env::temp_dir(), now)?;
-    let (dir, subnet) = (run.path().join("compose"), Subnet::temporary(number));
-    let (planned_links, audience) = (plan.links.clone(), Audience::Drill);
+    let dir = run.path().join("compose");
+    let subnet = Subnet::temporary(number);
+    let planned_links = plan.links.clone();
+    let audience = Audience::Drill;
     let settings = RenderSettings {
         plan,
         dir: dir.clone(),

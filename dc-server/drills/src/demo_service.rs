@@ -99,7 +99,8 @@ async fn handle_connection(
 ) {
     let activity = ConnectionActivity::new();
     let respond = service_fn(|request: Request<Incoming>| {
-        let (active, service) = (activity.begin(), service.clone());
+        let active = activity.begin();
+        let service = service.clone();
         async move {
             let response = service.respond(request).await;
             drop(active);

@@ -195,8 +195,10 @@ impl LocalFederation {
         links: Option<NodeLinks>,
         dir: RunDir,
     ) -> Result<Self, ProcessesError> {
-        let (processes, platform) = (managed_processes(&layout), Platform::Containers(project));
-        let (issuer, borders) = (Some(issuer), Borders::default());
+        let processes = managed_processes(&layout);
+        let platform = Platform::Containers(project);
+        let issuer = Some(issuer);
+        let borders = Borders::default();
         let mut federation = Self { layout, processes, links, borders, issuer, platform, dir };
         federation.start_where(|_| true)?;
         Ok(federation)
@@ -213,8 +215,10 @@ impl LocalFederation {
 
     /// Describes what was started.
     pub fn summary(&self) -> String {
-        let (servers, nodes) = (self.layout.servers().count(), self.layout.nodes.len());
-        let (clients, dir) = (nodes - servers, self.dir().display());
+        let servers = self.layout.servers().count();
+        let nodes = self.layout.nodes.len();
+        let clients = nodes - servers;
+        let dir = self.dir().display();
         let gateways = match self.layout.gateways.len() {
             0 => String::new(),
             count => format!(" behind {count} gateways"),

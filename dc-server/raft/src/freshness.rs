@@ -158,7 +158,8 @@ mod tests {
 
     #[test]
     fn a_state_is_as_fresh_as_the_last_message_it_has_caught_up_with() {
-        let (start, reports) = (Instant::now(), StateFreshness::default());
+        let start = Instant::now();
+        let reports = StateFreshness::default();
         let at = |ms| start + Duration::from_millis(ms);
         assert_eq!(reports.as_of(7), None);
         reports.record(at(100), 8);
@@ -187,7 +188,8 @@ mod tests {
         assert_eq!(receive(1, 2300, 2305), at(2305));
         assert_eq!(receive(1, 2400, 4900), at(2405), "delayed by 2.5 s");
         for second in 5..60 {
-            let (sent, received) = (second * 1000, second * 1000 + 5);
+            let sent = second * 1000;
+            let received = second * 1000 + 5;
             assert_eq!(receive(1, sent, received), at(received));
         }
         assert_eq!(receive(1, 60_000, 90_000), at(60_005), "whatever the delay");
@@ -201,8 +203,11 @@ mod tests {
         fn no_state_is_fresher_than_the_messages_it_has_caught_up_with(
             steps in prop::collection::vec((0..50_u64, 0..20_u64), 1..300),
         ) {
-            let (start, reports) = (Instant::now(), StateFreshness::default());
-            let (mut now, mut committed, mut applied) = (start, 0, 0);
+            let start = Instant::now();
+            let reports = StateFreshness::default();
+            let mut now = start;
+            let mut committed = 0;
+            let mut applied = 0;
             let mut received = Vec::new();
             for (ms, more) in steps {
                 now += Duration::from_millis(ms);

@@ -63,7 +63,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reads_share_a_question_that_is_asked_after_they_have_arrived() {
-        let (rounds, start) = (Arc::new(ReadRounds::default()), Instant::now());
+        let rounds = Arc::new(ReadRounds::default());
+        let start = Instant::now();
         // Fails with the time at which it was asked.
         let ask = || async move {
             let asked = start.elapsed().as_millis();

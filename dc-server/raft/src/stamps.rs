@@ -98,8 +98,11 @@ mod tests {
             clocks in any::<[u32; 2]>(),
         ) {
             let mut leaders = clocks.map(|clock| Stamps::new(u64::from(clock) * 1_000 + 1));
-            let (mut clock, mut now) = (ReplicatedClock::default(), Instant::now());
-            let (mut leader, mut term, mut since) = (0, 1, now);
+            let mut clock = ReplicatedClock::default();
+            let mut now = Instant::now();
+            let mut leader = 0;
+            let mut term = 1;
+            let mut since = now;
             clock.advance(leaders[0].next(term, since, 0, now));
             let mut expected = clock.now_ms();
             for (elected, pause) in steps {

@@ -32,7 +32,9 @@ const BATCH: u64 = 64;
 fn main() -> anyhow::Result<()> {
     let mut sizes = std::env::args().skip(1).map(|size| size.parse::<u64>());
     let mut next = |default| sizes.next().unwrap_or(Ok(default)).context("expected a number");
-    let (instances, nodes, services) = (next(100_000)?, next(10_000)?, next(100)?);
+    let instances = next(100_000)?;
+    let nodes = next(10_000)?;
+    let services = next(100)?;
     let view = StateView::default();
     let before = resident_memory()?;
     let (state, took) = timed(|| build_state(&view, instances, nodes, services));
@@ -93,7 +95,8 @@ fn build_state(
 }
 
 fn registration(number: u64, nodes: u64, services: u64) -> Registration {
-    let (on, service) = (number % nodes, number % services);
+    let on = number % nodes;
+    let service = number % services;
     let node = CatalogNode {
         name: format!("node-{on}").into(),
         id: format!("{on:08x}-0000-4000-8000-000000000000").into(),

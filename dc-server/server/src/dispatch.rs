@@ -127,9 +127,11 @@ impl Dispatcher {
     pub fn new(context: Context, features: Features) -> Arc<Self> {
         let Features { failover, mirrors, removals, coordinates, autopilot, data_dir, .. } =
             features;
-        let (shared, traffic) = (Arc::new(context), Arc::new(TrafficTable::default()));
+        let shared = Arc::new(context);
+        let traffic = Arc::new(TrafficTable::default());
         let context = || shared.clone();
-        let (replication, key_sets) = (features.acl_replication, KeySets::new(features.proxies));
+        let replication = features.acl_replication;
+        let key_sets = KeySets::new(features.proxies);
         Arc::new(Self {
             context: context(),
             failover: Arc::new(FailoverRequests {
@@ -179,7 +181,8 @@ impl Dispatcher {
         self.limiter.admit(&request, Instant::now())?;
         let remote = request.dc.as_ref().filter(|dc| **dc != self.context.home);
         let remote = remote.filter(|_| origin == Origin::Agent);
-        let (span, exported) = (request.trace_id.span(), RequestSpan::operation(&request, &origin));
+        let span = request.trace_id.span();
+        let exported = RequestSpan::operation(&request, &origin);
         // Boxed: it has some KiB, and each function that takes a future copies it.
         let answer = Box::pin(self.answer(&request, origin)).instrument(span);
         let mut answer = exported.run(answer, SpanResult::of_operation).await;

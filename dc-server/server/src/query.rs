@@ -156,7 +156,9 @@ impl QueryEngine {
         operation: &Operation,
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
-        let (engine, view, operation) = (self.clone(), view.clone(), operation.clone());
+        let engine = self.clone();
+        let view = view.clone();
+        let operation = operation.clone();
         let authorizer = authorizer.clone();
         let kind = match operation {
             Operation::Lookup(_) => EncodingQueue::Catalog,
@@ -185,7 +187,9 @@ impl QueryEngine {
             return Ok(head(&state, operation, authorizer));
         }
         drop(state);
-        let (view, operation, client) = (view.clone(), operation.clone(), authorizer.clone());
+        let view = view.clone();
+        let operation = operation.clone();
+        let client = authorizer.clone();
         let check = move || Ok(head(&view.load(), &operation, &client));
         Box::pin(self.encoder.run(EncodingQueue::Other, authorizer, check)).await
     }
@@ -467,7 +471,8 @@ fn answer_key(
     };
     let view = authorizer.view(resources(operation));
     let reports_hidden = view != 0 && !authorizer.token().is_anonymous();
-    let (operation, reaped) = (operation.clone(), state.kv().reaped());
+    let operation = operation.clone();
+    let reaped = state.kv().reaped();
     Some(AnswerKey { operation, view, reports_hidden, version, reaped })
 }
 

@@ -72,7 +72,8 @@ const BIND_ADDRESS: Flag = Flag::new(
 
 fn run(call: &mut Invocation<'_>, role: Role) -> anyhow::Result<()> {
     let args = call.args;
-    let (log, limits) = (log_options(args)?, connection_limits(args)?);
+    let log = log_options(args)?;
+    let limits = connection_limits(args)?;
     let threads = args.number::<NonZero<usize>>("threads")?.map_or(1, NonZero::get);
     if threads > THREADS_MAX {
         bail!("-threads: at most {THREADS_MAX} are supported");
@@ -86,7 +87,8 @@ fn run(call: &mut Invocation<'_>, role: Role) -> anyhow::Result<()> {
     if threads > 1 {
         runtime = Builder::new_multi_thread().worker_threads(threads).enable_all().build()?;
     }
-    let (ready, stopping) = (CancellationToken::new(), CancellationToken::new());
+    let ready = CancellationToken::new();
+    let stopping = CancellationToken::new();
     let seed = Uuid::new_v4().as_u64_pair().1;
     let config = ProxyConfig { role, agent, limits, metrics, seed, ready, stopping };
     let _logging = logging::start(&log)?;
@@ -99,7 +101,8 @@ async fn serve(config: ProxyConfig) -> anyhow::Result<()> {
     let mut interrupt = Interrupt::listen()?;
     process_limits::ignore_file_size_signal()?;
     info!(version = release::VERSION, "proxy starting");
-    let (ready, stopping) = (config.ready.clone(), config.stopping.clone());
+    let ready = config.ready.clone();
+    let stopping = config.stopping.clone();
     let systemd = ServiceManager::connect();
     let signals = async {
         interrupt.wait().await;

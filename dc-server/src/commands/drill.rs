@@ -323,7 +323,8 @@ async fn run_drills<T>(
 ) -> anyhow::Result<ExitCode> {
     let mut reports = Vec::new();
     let mut interrupt = Interrupt::listen()?;
-    let (count, mut failed) = (tasks.len() * times, 0);
+    let count = tasks.len() * times;
+    let mut failed = 0;
     let runs = tasks.iter().flat_map(|task| (1..=times).map(move |number| (task, number)));
     for (run, ((drill, task), number)) in runs.enumerate() {
         if count > 1 {

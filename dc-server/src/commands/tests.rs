@@ -29,7 +29,8 @@ fn start(args: &[&str]) -> StartContext {
 fn run_cli(args: &[&str], env: &[(&str, &str)], input: &str) -> CommandOutput {
     let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     let start = StartContext { env: env.collect(), ..start(args) };
-    let (mut out, mut err) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut err = Vec::new();
     let mut input = input.as_bytes();
     let io = Io::new(&mut input, &mut out, &mut err);
     let code = cli::execute(&start, io);

@@ -206,7 +206,8 @@ fn node_table(layout: &FederationLayout) -> String {
     };
     row("Datacenter", "Node", "Role", "HTTP API", "DNS");
     for node in &layout.nodes {
-        let (http, dns) = (format!("http://{}", node.http()), format!("{}:{DNS_PORT}", node.ip));
+        let http = format!("http://{}", node.http());
+        let dns = format!("{}:{DNS_PORT}", node.ip);
         row(node.dc.as_str(), node.name.as_str(), &node.role.to_string(), &http, &dns);
     }
     for GatewayLayout { dc, name, wan, .. } in &layout.gateways {
@@ -228,9 +229,12 @@ fn examples(layout: &FederationLayout) -> String {
     let (Some(first), Some(last)) = (layout.nodes.first(), layout.nodes.last()) else {
         return String::new();
     };
-    let (first_addr, last_addr, dc) = (first.http(), last.http(), &first.dc);
+    let first_addr = first.http();
+    let last_addr = last.http();
+    let dc = &first.dc;
     let lookup = layout.services.first().map_or(String::new(), |service| {
-        let (name, ip) = (&service.name, first.ip);
+        let name = &service.name;
+        let ip = first.ip;
         format!("  dig @{ip} -p {DNS_PORT} {name}.service.consul SRV\n")
     });
     format!(
@@ -249,7 +253,8 @@ fn mesh_examples(layout: &FederationLayout) -> String {
         let _ = writeln!(out, "  curl http://{}/    # {route}", route.addr);
     }
     if let Some((route, node)) = routes.iter().find(|it| it.is_allowed).zip(layout.nodes.first()) {
-        let (UpstreamRoute { source, destination, addr, .. }, agent) = (route, node.http());
+        let UpstreamRoute { source, destination, addr, .. } = route;
+        let agent = node.http();
         let _ = writeln!(
             out,
             "  causeway intention create -http-addr={agent} -replace -deny {source} {destination}\n  \

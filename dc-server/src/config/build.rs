@@ -257,7 +257,9 @@ impl<'a> ConfigBuilder<'a> {
         found: impl Into<String>,
     ) {
         let location = self.location(path);
-        let (key, expected, found) = (path.to_owned(), expected.into(), found.into());
+        let key = path.to_owned();
+        let expected = expected.into();
+        let found = found.into();
         let error = ConfigError::BadValue { location, key, expected, found };
         // Several listeners read the same keys.
         if !self.errors.iter().any(|known| known.to_string() == error.to_string()) {

@@ -85,7 +85,8 @@ impl EnvironmentSources {
                 .collect(),
             settings: settings.into_iter().flatten().collect(),
             warning: (!unused.is_empty()).then(|| {
-                let (names, advice) = (unused.join(", "), "use flags or CONSUL_LOCAL_CONFIG");
+                let names = unused.join(", ");
+                let advice = "use flags or CONSUL_LOCAL_CONFIG";
                 format!("environment variables have no effect: {names}. Remove them, or {advice}")
             }),
         }

@@ -101,7 +101,8 @@ pub struct ConfigKey {
 
 impl ConfigKey {
     const fn new(path: &'static str, kind: ValueKind, support: KeySupport) -> Self {
-        let (default, effect) = (DefaultValue::Empty, ChangeEffect::AfterRestart);
+        let default = DefaultValue::Empty;
+        let effect = ChangeEffect::AfterRestart;
         Self { path, kind, support, default, flag: None, has_templates: false, effect }
     }
 
@@ -226,7 +227,8 @@ pub fn find(path: &str) -> Option<&'static ConfigKey> {
 pub fn nearest(path: &str) -> Option<&'static str> {
     let last = |path: &str| path.rsplit('.').next().unwrap_or_default().to_ascii_lowercase();
     let block = |path: &str| path.rsplit_once('.').map_or(String::new(), |(b, _)| b.to_owned());
-    let (name, name_block) = (last(path), block(path));
+    let name = last(path);
+    let name_block = block(path);
     all()
         .map(|key| {
             let similarity = strsim::jaro_winkler(&name, &last(key.path));

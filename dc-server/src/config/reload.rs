@@ -153,7 +153,8 @@ mod tests {
         let needs_restart =
             ["datacenter", "enable_script_checks", "limits.kv_max_value_size", "ports.http"];
         assert_eq!(plan.needs_restart, needs_restart);
-        let (old, new) = (loaded(old).agent, loaded(new).agent);
+        let old = loaded(old).agent;
+        let new = loaded(new).agent;
         assert_eq!((plan.agent.datacenter, plan.agent.addresses), (old.datacenter, old.addresses));
         assert_eq!(plan.agent.limits.kv_max_value_size, old.limits.kv_max_value_size);
         assert_eq!(plan.agent.limits.http_max_conns_per_client, 7);

@@ -104,7 +104,8 @@ fn change_owner(file: &OwnedFd, depth: usize) -> io::Result<()> {
         _ => return Ok(()),
     }
     if status.st_uid != USER {
-        let (user, group) = (Uid::from_raw(USER), Gid::from_raw(GROUP));
+        let user = Uid::from_raw(USER);
+        let group = Gid::from_raw(GROUP);
         chownat(file, "", Some(user), Some(group), AtFlags::EMPTY_PATH)?;
     }
     Ok(())

@@ -278,7 +278,8 @@ mod tests {
         assert_eq!(config.rules.blocked, ["/v1/agent"]);
         assert_eq!(config.rules.writers, ["10.0.0.0/8".parse().unwrap()]);
         let [wait_default, wait_max] = [13, 14].map(Duration::from_secs);
-        let (value_len_max, txn_len_max) = (11, 12);
+        let value_len_max = 11;
+        let txn_len_max = 12;
         let bounds =
             HttpLimits { head_len_max: 9000, value_len_max, txn_len_max, wait_default, wait_max };
         assert_eq!(config.bounds, bounds);

@@ -304,7 +304,8 @@ impl JoinTarget {
 
 /// Resolves names. Fails only if none of them has an address.
 async fn resolve_all(names: &[String], port: u16) -> anyhow::Result<Vec<SocketAddr>> {
-    let (mut addrs, mut reasons) = (Vec::new(), Vec::new());
+    let mut addrs = Vec::new();
+    let mut reasons = Vec::new();
     for name in names {
         match resolve(name, port).await {
             Ok(found) => addrs.extend(found),

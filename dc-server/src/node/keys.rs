@@ -49,7 +49,8 @@ pub(super) fn configured(
     config: &config::AgentConfig,
     me: &Identity,
 ) -> anyhow::Result<Option<KeyStore>> {
-    let (domains, clock) = (IdentityDomains::new(Some(&config.domain)), WallClock::System);
+    let domains = IdentityDomains::new(Some(&config.domain));
+    let clock = WallClock::System;
     let keys = match (from_secret(config), &config.tls.link) {
         (Some(secret), _) => KeyStore::from_secret(secret, domains, clock),
         (None, Some(pem)) => KeyStore::from_files(files(pem), domains, clock),

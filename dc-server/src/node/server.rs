@@ -82,7 +82,8 @@ pub(super) async fn start(
     let core = ServerCore { link, pool, raft, federation, removals, server_status, autopilot };
     let server = start_features(config, &environment, (&core, data_dir), &mut tasks);
     let ServerCore { link, pool, raft, federation, autopilot, .. } = core;
-    let (mesh, client) = (server.dispatch.mesh.clone(), Arc::new(server.clone()));
+    let mesh = server.dispatch.mesh.clone();
+    let client = Arc::new(server.clone());
     tasks.push(Box::pin(CaRenewal { mesh, client }.run()));
     let gossip_keys = gossip_keys::task(
         config,
@@ -92,7 +93,8 @@ pub(super) async fn start(
         &environment,
     )?;
     tasks.push(Box::pin(gossip_keys));
-    let (peers, leading) = ((&pool, federation.as_ref()), (&raft, &autopilot));
+    let peers = (&pool, federation.as_ref());
+    let leading = (&raft, &autopilot);
     let bootstrap =
         leader_tasks::start(config, me, &environment, leading, peers, &link, &mut tasks);
     tasks.push(Box::pin(keys.clone().watch()));
@@ -146,7 +148,8 @@ fn start_features(
     let (sessions, run) = task::start(raft.clone());
     tasks.push(Box::pin(run));
     let failover = start_failover(config, environment, (core, data_dir), &mirrors, tasks);
-    let (settings, view) = (config.acl.settings.clone(), raft.view().clone());
+    let settings = config.acl.settings.clone();
+    let view = raft.view().clone();
     let replication = ReplicationStatus::new(settings.enabled);
     let context = Context {
         home: home.clone(),
@@ -195,7 +198,9 @@ fn start_failover(
 ) -> Arc<Failover> {
     let queries = Arc::new(QueryEngine::new(config.datacenter.clone()));
     let local = LocalState { view: raft.view().clone(), queries };
-    let (policy, mirrors, wan) = (config.failover.clone(), mirrors.clone(), federation.clone());
+    let policy = config.failover.clone();
+    let mirrors = mirrors.clone();
+    let wan = federation.clone();
     let failover =
         Failover::new(local, policy, config.translate_wan, mirrors, wan, environment.seed);
     tasks.push(Box::pin(FailoverRecorder::new(failover.clone(), raft.clone()).run()));

@@ -90,7 +90,8 @@ fn text(text: &str) -> Text {
 pub(super) fn sync_after_restores(view: &StateView, local: &LocalServices) -> BackgroundTask {
     let name = local.read(|state| state.node().name.clone());
     let watch = view.watches().watch(vec![WatchTopic::Catalog(CatalogPart::Node(fold(&name)))]);
-    let (view, local) = (view.clone(), local.clone());
+    let view = view.clone();
+    let local = local.clone();
     let version = move || {
         let state = view.load();
         (state.lineage(), state.catalog().host(&name).map(|host| host.node().create_index))
@@ -98,7 +99,8 @@ pub(super) fn sync_after_restores(view: &StateView, local: &LocalServices) -> Ba
     Box::pin(async move {
         let mut known = version();
         loop {
-            let (changed, current) = (watch.changed(), version());
+            let changed = watch.changed();
+            let current = version();
             if std::mem::replace(&mut known, current) != current {
                 local.compare_with_catalog();
             }

@@ -138,7 +138,8 @@ pub(super) fn tasks(
     requests: mpsc::Receiver<PromotionRequest>,
     status: ReplicationStatus,
 ) -> Vec<BackgroundTask> {
-    let (dispatch, mut tasks) = (&server.dispatch, Vec::<BackgroundTask>::new());
+    let dispatch = &server.dispatch;
+    let mut tasks = Vec::<BackgroundTask>::new();
     let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
     tasks.push(Box::pin(SignalRecorder::new(dispatch.failover.clone()).run()));
     if let Some(federation) = server.federation.clone() {
@@ -153,7 +154,8 @@ pub(super) fn tasks(
         )));
         tasks.push(Box::pin(coordinator.run()));
         if config.federation.mirrors {
-            let ((context, client), mirrors) = (parts(), dispatch.mirrors().clone());
+            let (context, client) = parts();
+            let mirrors = dispatch.mirrors().clone();
             let puller =
                 MirrorPuller { mirrors, context, client, federation: federation.clone(), seed };
             tasks.push(Box::pin(puller.run()));
@@ -161,7 +163,8 @@ pub(super) fn tasks(
         let (context, client) = parts();
         tasks.push(Box::pin(PromotionTask { context, client, federation, requests }.run()));
     }
-    let ((context, client), bootstrap) = (parts(), config.config_entries.clone());
+    let (context, client) = parts();
+    let bootstrap = config.config_entries.clone();
     tasks.push(Box::pin(RecordReplicator { context, client, bootstrap, status }.run()));
     tasks
 }

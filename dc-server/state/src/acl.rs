@@ -285,7 +285,8 @@ impl AclTable {
 
     /// Returns everything that is not part of a record.
     pub fn indexes(&self) -> AclIndexes {
-        let (global, local) = (self.global.indexes(), self.local.indexes());
+        let global = self.global.indexes();
+        let local = self.local.indexes();
         AclIndexes { global, local, bootstrapped: self.bootstrapped }
     }
 
@@ -348,7 +349,8 @@ impl AclTable {
 
     /// Rejects records that conflict with others.
     fn check(&self, definition: &AclDefinition, is_new: bool) -> Result<(), WriteRejection> {
-        let (kind, id) = (definition.kind(), definition.id());
+        let kind = definition.kind();
+        let id = definition.id();
         let stored = self.stored(kind, id);
         if stored.is_some_and(|record| is_local(&record.definition) != is_local(definition)) {
             return Err(WriteRejection::invalid(format!("Cannot toggle local mode of {id}")));
@@ -400,7 +402,8 @@ impl AclTable {
         touched: &mut Vec<RecordKey>,
         apply: impl FnOnce(&mut Self, &mut Vec<RecordKey>),
     ) {
-        let (global, local) = (self.global.clone(), self.local.clone());
+        let global = self.global.clone();
+        let local = self.local.clone();
         let first = touched.len();
         apply(self, touched);
         for key in &touched[first..] {
@@ -419,7 +422,8 @@ impl AclTable {
 
     /// Adds a record to the lookups, or removes it.
     fn update_lookups(&mut self, record: &AclRecord, is_stored: bool) {
-        let (id, definition) = (record.key().name, &record.definition);
+        let id = record.key().name;
+        let definition = &record.definition;
         if let Some(name) = definition.unique_name() {
             let entry = (definition.kind().clone(), fold(name), id.clone());
             set_member(&mut self.names, entry, is_stored);

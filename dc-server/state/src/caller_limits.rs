@@ -136,7 +136,8 @@ mod tests {
         let limit =
             |percent, stage| CallerLimit { path: None, errors: Some(ErrorMove { percent, stage }) };
         let change = |before, after| vec![LimitChange { key: key.clone(), before, after }];
-        let (moving, ended) = (limit(75, MoveStage::Moving), limit(100, MoveStage::Ended));
+        let moving = limit(75, MoveStage::Moving);
+        let ended = limit(100, MoveStage::Ended);
         let mut table = CallerLimitTable::default();
         assert!(table.update(change(CallerLimit::default(), moving.clone())));
         let earlier = table.clone();

@@ -83,7 +83,8 @@ pub struct LogCommand {
 impl WriteOp {
     /// Returns the command that creates the first management token.
     pub fn bootstrap_acl(token: &AclDefinition, reset_index: u64) -> Self {
-        let (id, body) = (token.id().clone(), Confidential(token.body().clone()));
+        let id = token.id().clone();
+        let body = Confidential(token.body().clone());
         Self::AclBootstrap { id, body, reset_index }
     }
 }
@@ -104,7 +105,8 @@ impl LogCommand {
             WriteOp::Txn { ops } if has_locks(ops) => TXN_WITH_LOCKS,
             op => op.number(),
         };
-        let (author, body) = (Author::User, body.into());
+        let author = Author::User;
+        let body = body.into();
         Self { request, stamp_ms: None, written_ms: None, epoch: None, author, kind, body }
     }
 

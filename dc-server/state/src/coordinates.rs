@@ -64,7 +64,8 @@ impl CoordinateTable {
     /// those on nodes without a coordinate. Rows at the same distance keep their order. If `near`
     /// has no coordinate, only the rows on it move, to the front.
     pub fn sort_by_distance<T>(&self, near: &Text, rows: &mut [T], node: impl Fn(&T) -> &Text) {
-        let (near, from) = (fold(near), self.get(near));
+        let from = self.get(near);
+        let near = fold(near);
         let distance = |row: &T| {
             let name = fold(node(row));
             if name == near {

@@ -53,7 +53,8 @@ pub fn set_entry(json: &str) -> WriteOp {
 
 /// Returns the command that creates a token.
 pub fn create_token(id: &str, secret: &str, local: bool) -> WriteOp {
-    let (accessor_id, secret_id) = (id.into(), Secret::new(secret));
+    let accessor_id = id.into();
+    let secret_id = Secret::new(secret);
     let token = Token { accessor_id, secret_id, local, ..Token::default() };
     WriteOp::AclSet { definition: AclDefinition::token(token), new: true }
 }

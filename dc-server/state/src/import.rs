@@ -179,7 +179,8 @@ impl ReplicatedState {
             return self.execute(index, command.change_time(), op, touched);
         }
         let before = self.clone();
-        let (mut names, mut changes) = (named_records(&op), ChangeSet::default());
+        let mut names = named_records(&op);
+        let mut changes = ChangeSet::default();
         let result = self.execute(index, command.change_time(), op, &mut changes)?;
         if changes.catalog_parts.is_empty() && !changes.queries {
             names.clear();

@@ -180,7 +180,8 @@ impl KvTable {
     }
 
     fn insert(&mut self, key: KvKey, entry: KvEntry) {
-        let (session, index) = (entry.session().cloned(), entry.modify_index);
+        let session = entry.session().cloned();
+        let index = entry.modify_index;
         let previous = self.entries.insert(key.clone(), Arc::new(entry));
         self.changed.replace(&key, previous.as_ref().map(|it| it.modify_index), index);
         self.update_locked(&key, previous.as_deref(), session);

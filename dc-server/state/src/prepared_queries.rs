@@ -196,7 +196,8 @@ impl PreparedQueryTable {
     pub fn after(&self, id: Option<&Text>) -> impl Iterator<Item = (Text, QueryRow)> {
         self.queries.range::<_, str>(range_after(id)).map(|(id, entry)| {
             let PreparedQueryEntry { definition, create_index, modify_index, .. } = &**entry;
-            let (create_index, modify_index) = (*create_index, *modify_index);
+            let create_index = *create_index;
+            let modify_index = *modify_index;
             let body = definition.body().clone();
             (id.clone(), QueryRow { id: id.clone(), body, create_index, modify_index })
         })
@@ -261,11 +262,10 @@ impl PreparedQueryTable {
         definition: &PreparedQueryDefinition,
     ) -> Option<(&mut OrdMap<FoldedKey, Text>, FoldedKey)> {
         let key = fold(&definition.name().into());
-        match definition.is_template() {
-            true => Some((&mut self.templates, key)),
-            false if key.is_empty() => None,
-            false => Some((&mut self.names, key)),
+        if definition.is_template() {
+            return Some((&mut self.templates, key));
         }
+        (!key.is_empty()).then_some((&mut self.names, key))
     }
 }
 

@@ -120,7 +120,8 @@ impl RecentRequests {
     }
 
     fn add(&mut self, id: RequestId, remembered: RecentRequest) {
-        let (index, bytes) = (remembered.index, result_size(&remembered.applied));
+        let index = remembered.index;
+        let bytes = result_size(&remembered.applied);
         if self.requests.insert(id, remembered).is_some() {
             return;
         }
@@ -255,7 +256,8 @@ mod tests {
             steps in prop::collection::vec((0..20_000_u64, any::<bool>()), 1..120),
             reread_at in any::<prop::sample::Index>(),
         ) {
-            let (mut recent, mut copy) = (RecentRequests::default(), None::<RecentRequests>);
+            let mut recent = RecentRequests::default();
+            let mut copy = None::<RecentRequests>;
             let mut all = BTreeMap::new();
             let mut now = 0;
             for (n, (step, heavy)) in steps.iter().enumerate() {

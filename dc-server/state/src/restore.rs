@@ -151,7 +151,8 @@ impl ReplicatedState {
         part: u32,
         Confidential(data): Confidential<Bytes>,
     ) -> ApplyResult {
-        let (now_ms, part) = (self.clock.now_ms(), part as usize);
+        let now_ms = self.clock.now_ms();
+        let part = part as usize;
         match &mut self.staged {
             Some(staged) if staged.id == id && part < staged.parts.len() => {}
             Some(staged) if staged.id == id && part == staged.parts.len() && part < PARTS_MAX => {
@@ -240,7 +241,8 @@ impl ReplicatedState {
     /// Returns the offset with which new fencing numbers are higher than all that this cluster and
     /// the one of the snapshot have given out.
     fn fence_offset_after(&self, index: u64, snapshot: &Self, now_ms: Option<u64>) -> u64 {
-        let (own, other) = (self.kv.fence_offset(), snapshot.kv.fence_offset());
+        let own = self.kv.fence_offset();
+        let other = snapshot.kv.fence_offset();
         if self.clock.created_ms() == snapshot.clock.created_ms() {
             return own.max(other);
         }

@@ -355,8 +355,11 @@ fn config_delete(cas: Option<u64>) -> WriteOp {
 
 /// As written by earlier versions, without the times of the changes.
 fn config_replicate() -> WriteOp {
-    let (create_index, modify_index, changed_index) = (5, 7, 0);
-    let (created, modified) = (ChangeTime::UNKNOWN, ChangeTime::UNKNOWN);
+    let create_index = 5;
+    let modify_index = 7;
+    let changed_index = 0;
+    let created = ChangeTime::UNKNOWN;
+    let modified = ChangeTime::UNKNOWN;
     let definition = entry();
     let entry =
         ConfigEntry { definition, create_index, modify_index, changed_index, created, modified };

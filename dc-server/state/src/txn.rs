@@ -136,7 +136,8 @@ pub(super) fn run(
     ops: Vec<TxnOp>,
     touched: &mut ChangeSet,
 ) -> TxnOutcome {
-    let (mut copy, mut changes) = (state.clone(), ChangeSet::default());
+    let mut copy = state.clone();
+    let mut changes = ChangeSet::default();
     let mut outcome = TxnOutcome::default();
     for (op_index, op) in ops.into_iter().enumerate() {
         let results = &mut outcome.results;

@@ -106,8 +106,10 @@ pub(crate) fn draw(label: &str, cards: &[Card<'_>], lines: &[Line]) -> Markup {
 
 /// Returns the centres of cards in rows, centred around the origin.
 fn grid_centres(count: usize, half: SvgPoint) -> Vec<SvgPoint> {
-    let (across, down) = (2.0 * half.x + GRID_GAP, 2.0 * half.y + GRID_GAP);
-    let (columns, rows) = (GRID_COLUMNS, count.div_ceil(GRID_COLUMNS));
+    let across = 2.0 * half.x + GRID_GAP;
+    let down = 2.0 * half.y + GRID_GAP;
+    let columns = GRID_COLUMNS;
+    let rows = count.div_ceil(GRID_COLUMNS);
     let from_middle = |nth: usize, all: usize| nth as f64 - (all - 1) as f64 / 2.0;
     let centre = |nth: usize| SvgPoint {
         x: across * from_middle(nth % columns, columns),
@@ -124,15 +126,18 @@ fn connection(line: &Line, centres: &[SvgPoint], half: SvgPoint) -> Markup {
     let (from, to) = line_between_cards(*from, *to, half, offset);
     let place = |value: f64| format!("{value:.1}");
     let is_level = (from.y - to.y).abs() < 1.0;
-    let along = match line.is_arrow {
-        _ if is_level => 0.5,
-        true => ARROW_LABEL,
-        false if centres.len() > 2 && 2 * line.from.abs_diff(line.to) == centres.len() => {
-            DIAGONAL_LABEL
-        }
-        false => 0.5,
+    let is_diagonal = centres.len() > 2 && 2 * line.from.abs_diff(line.to) == centres.len();
+    let along = if is_level {
+        0.5
+    } else if line.is_arrow {
+        ARROW_LABEL
+    } else if is_diagonal {
+        DIAGONAL_LABEL
+    } else {
+        0.5
     };
-    let (x, y) = (from.x + (to.x - from.x) * along, from.y + (to.y - from.y) * along + 4.0);
+    let x = from.x + (to.x - from.x) * along;
+    let y = from.y + (to.y - from.y) * along + 4.0;
     // Labels would hide a level line, so they stand above or below it, away from the opposite arrow.
     let step = if to.x > from.x && is_level { -LABEL_HEIGHT } else { LABEL_HEIGHT };
     let y = if is_level { y + step } else { y };
@@ -157,7 +162,8 @@ pub(crate) fn shorten(text: &str, len_max: usize) -> String {
 }
 
 fn draw_card(card: &Card<'_>, centre: SvgPoint, half: SvgPoint) -> Markup {
-    let (left, top) = (centre.x - half.x, centre.y - half.y);
+    let left = centre.x - half.x;
+    let top = centre.y - half.y;
     let place = |value: f64| format!("{value:.0}");
     let text = |line: &str| shorten(line, LINE_LEN_MAX);
     let bar = |percent: u8| {

@@ -79,7 +79,8 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Outcome, PageError> {
     let content = match selected[..] {
         [] => list(cx, &reports, None),
         [one, other] => {
-            let (a, b) = (find(one)?, find(other)?);
+            let a = find(one)?;
+            let b = find(other)?;
             let (before, after) = if a.began <= b.began { (a, b) } else { (b, a) };
             comparison(cx, before, after, &compare(slice::from_ref(before), slice::from_ref(after)))
         }

@@ -140,7 +140,8 @@ impl PageRequest {
         cookie: Cookie,
         value: &str,
     ) -> Response<Body> {
-        let (name, encoded) = (self.cookie_name(cookie), encode(value));
+        let name = self.cookie_name(cookie);
+        let encoded = encode(value);
         let secure = if self.is_secure() { "; Secure" } else { "" };
         let expiry = match cookie {
             _ if value.is_empty() => "; Max-Age=0",

@@ -55,7 +55,8 @@ async fn form(cx: &Context<'_>, next: &str, error: Option<FormError>) -> Page {
 
 /// Stores a token that exists, and continues with the page that needed it.
 pub(crate) async fn submit(cx: &Context<'_>, handle: ApiHandle) -> Outcome {
-    let (token, next) = (cx.request.form.get("token").trim(), cx.request.form.get("next"));
+    let token = cx.request.form.get("token").trim();
+    let next = cx.request.form.get("next");
     if let Err(error) = check(&handle, token).await {
         let status = error.reason.status;
         return Outcome::Page(form(cx, next, Some(error)).await.with_status(status));

@@ -198,7 +198,8 @@ impl ConfigEntryDefinition {
     /// `None` if the kind or the name is missing.
     pub fn from_remote(entry: Map<String, Value>) -> Option<Self> {
         let text = |field: &str| entry.get(field).and_then(Value::as_str).map(Text::from);
-        let (kind, name) = (text("Kind")?, text("Name")?);
+        let kind = text("Kind")?;
+        let name = text("Name")?;
         Some(Self::from_stored(kind, name, go_json::to_string(&entry).into()))
     }
 

@@ -222,7 +222,8 @@ mod tests {
             total_weight: 8,
             ..InstanceCount::default()
         };
-        let (two, half) = (MinHealthy::Instances(2), MinHealthy::Percent(50));
+        let two = MinHealthy::Instances(2);
+        let half = MinHealthy::Percent(50);
         assert_eq!([two, half].map(|min| min.fulfilment(count, 8)), [0.5, 1.0]);
         assert_eq!([two, half].map(|min| min.fulfilment(count, 32)), [0.5, 0.25]);
         assert_eq!(half.fulfilment(InstanceCount::default(), 0), 0.0);

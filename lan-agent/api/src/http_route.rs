@@ -212,8 +212,8 @@ impl ServiceRoute {
 
     /// Returns the path that the instance gets for one that has matched; `None` if it is the same.
     pub fn rewrite(&self, path: &str) -> Option<String> {
-        let (HttpMatch { path_exact, path_prefix, .. }, start) =
-            (&self.matcher.http, &self.destination.prefix_rewrite);
+        let HttpMatch { path_exact, path_prefix, .. } = &self.matcher.http;
+        let start = &self.destination.prefix_rewrite;
         let rest = path.get(path_exact.len() + path_prefix.len()..)?;
         (!start.is_empty()).then(|| format!("{start}{rest}"))
     }

@@ -155,7 +155,8 @@ mod tests {
         let woken = Arc::new(Mutex::new(Vec::new()));
         let waiting: Vec<_> = (0..20)
             .map(|number| {
-                let (mut receiver, woken) = (receiver.clone(), woken.clone());
+                let mut receiver = receiver.clone();
+                let woken = woken.clone();
                 tokio::spawn(async move {
                     receiver.changed().await.unwrap();
                     woken.lock().push(number);

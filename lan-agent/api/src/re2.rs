@@ -53,7 +53,8 @@ pub(crate) fn parse(pattern: &str) -> Option<Hir> {
 
 /// Returns an expression for the crate `regex`. What is invalid stays so.
 pub fn translate(pattern: &str) -> String {
-    let (mut rest, mut out) = (pattern.chars(), String::with_capacity(pattern.len()));
+    let mut rest = pattern.chars();
+    let mut out = String::with_capacity(pattern.len());
     while let Some(next) = rest.next() {
         match next {
             '\\' if rest.as_str().starts_with('Q') => {

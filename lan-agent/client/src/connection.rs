@@ -249,7 +249,8 @@ impl AgentConnection {
     /// Reads the body, and keeps the connection for the next request.
     async fn read(&mut self, mut reply: HttpReply) -> anyhow::Result<ApiResponse> {
         let body = reply.read(RESPONSE_LEN_MAX).await.map_err(body_error)?;
-        let (status, headers) = (reply.head.status, reply.head.headers.clone());
+        let status = reply.head.status;
+        let headers = reply.head.headers.clone();
         self.open = reply.into_connection();
         Ok(ApiResponse { status, headers, body, hint: token::hint(&self.headers) })
     }
@@ -263,7 +264,8 @@ struct Call {
 
 impl Call {
     fn failed(&self, error: &anyhow::Error) -> anyhow::Error {
-        let (name, url) = (method_name(&self.method), &self.url);
+        let name = method_name(&self.method);
+        let url = &self.url;
         match https::tls_failure(error.as_ref()) {
             Some(reason) => anyhow!("{name} \"{url}\": tls: {reason}"),
             None => anyhow!("{name} \"{url}\": {error:#}"),

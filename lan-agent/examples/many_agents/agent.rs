@@ -73,7 +73,9 @@ impl CheckControl for NoChecks {
 
 impl AgentStart {
     pub(crate) fn start(self, gossip: &SharedSocket) -> Result<(), Failure> {
-        let (dc, seed, link) = (&self.me.dc, self.seed, self.link()?);
+        let dc = &self.me.dc;
+        let seed = self.seed;
+        let link = self.link()?;
         let pool = self.pool(&link, gossip)?;
         let (client, run) = LinkRpcClient::new(dc.clone(), link.clone(), pool.clone(), None, seed);
         tokio::spawn(run);
@@ -92,8 +94,10 @@ impl AgentStart {
             seed,
         };
         tokio::spawn(KeyUpdater::new(keys).run());
-        let (client, stop) = (Arc::new(client), CancellationToken::new());
-        let (config, local) = (self.config(), self.services()?);
+        let client = Arc::new(client);
+        let stop = CancellationToken::new();
+        let config = self.config();
+        let local = self.services()?;
         let agent = Agent::new(config, Value::Null, pool, client, local, Default::default(), stop);
         tokio::spawn(anti_entropy::run(agent.clone(), seed));
         tokio::spawn(coordinates::run(agent.clone(), seed));

@@ -49,8 +49,10 @@ async fn main() -> Result<(), Failure> {
         let me = profile(number)?;
         let identity = Identity::new(me.dc.clone(), me.role, Some(me.name.clone()));
         let keys = local::keys(Path::new(authority), &identity, WallClock::System)?;
-        let (servers, seed) = (servers.to_vec(), mix(boot_ms << 20 | u64::from(number)));
-        let (keeps_list, members) = (number % KEEPERS_SPACING == 0, count as usize + servers.len());
+        let servers = servers.to_vec();
+        let seed = mix(boot_ms << 20 | u64::from(number));
+        let keeps_list = number % KEEPERS_SPACING == 0;
+        let members = count as usize + servers.len();
         let events = events.clone();
         Ok(AgentStart { me, identity, keys, servers, boot_ms, seed, keeps_list, members, events })
     };

@@ -57,7 +57,8 @@ impl SharedSocket {
 
 impl SocketState {
     fn receive(&self) {
-        let (mut buffer, mut metas) = (vec![0; 1 << 16], [RecvMeta::default()]);
+        let mut buffer = vec![0; 1 << 16];
+        let mut metas = [RecvMeta::default()];
         loop {
             let slices = &mut [IoSliceMut::new(&mut buffer)];
             if self.udp.recv((&self.socket).into(), slices, &mut metas).is_err() {
@@ -88,7 +89,8 @@ impl PacketSocket for AgentSocket {
     }
 
     fn send(&self, destination: SocketAddr, contents: &[u8]) -> io::Result<()> {
-        let (SocketState { socket, udp, .. }, src_ip) = (&*self.shared.0, Some(self.addr.ip()));
+        let SocketState { socket, udp, .. } = &*self.shared.0;
+        let src_ip = Some(self.addr.ip());
         let transmit = Transmit { destination, ecn: None, contents, segment_size: None, src_ip };
         udp.try_send(socket.into(), &transmit)
     }

@@ -70,8 +70,9 @@ impl StatePuller for UnlistedPuller {
         if !self.keeps_list && !self.is_due() {
             return Box::pin(std::future::ready(Err("the list is complete".to_owned())));
         }
-        let (received, keeps_list, members) =
-            (self.received.clone(), self.keeps_list, self.members);
+        let received = self.received.clone();
+        let keeps_list = self.keeps_list;
+        let members = self.members;
         let pretend = |summary: &mut Summary| {
             summary.digest = received.lock().digest.unwrap_or(summary.digest);
             summary.members = summary.members.max(MEMBERS_MIN);

@@ -45,7 +45,8 @@ pub struct HttpRequestActivity {
 
 impl ConnectionActivity {
     pub fn new() -> Arc<Self> {
-        let (handled, last_ms) = (AtomicUsize::new(0), AtomicU64::new(0));
+        let handled = AtomicUsize::new(0);
+        let last_ms = AtomicU64::new(0);
         Arc::new(Self { start: Instant::now(), active_requests: handled, last_ms })
     }
 
@@ -163,7 +164,8 @@ impl Body for ResponseBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        let (rest, body) = (self.rest.len() as u64, self.body.size_hint());
+        let rest = self.rest.len() as u64;
+        let body = self.body.size_hint();
         let mut hint = SizeHint::new();
         hint.set_lower(body.lower() + rest);
         if let Some(upper) = body.upper() {
@@ -183,7 +185,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn connection_is_idle_when_the_client_is_inactive() {
-        let (activity, start) = (ConnectionActivity::new(), Instant::now());
+        let activity = ConnectionActivity::new();
+        let start = Instant::now();
         let exchange = activity.begin();
         let handling = tokio::spawn(async move {
             sleep(10 * LIMIT).await;
@@ -196,7 +199,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn client_that_does_not_read_is_idle() {
-        let (activity, start) = (ConnectionActivity::new(), Instant::now());
+        let activity = ConnectionActivity::new();
+        let start = Instant::now();
         let mut body = activity.begin().respond(AxumBody::from(vec![7; 3 * CHUNK_LEN]));
         assert_eq!(body.size_hint().exact(), Some(3 * CHUNK_LEN as u64));
         for _ in 0..2 {

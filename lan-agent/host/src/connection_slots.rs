@@ -120,7 +120,8 @@ mod tests {
     #[tokio::test]
     async fn a_new_connection_displaces_the_oldest_unconfirmed_one() {
         let slots = ConnectionSlots::new(3);
-        let (first, second) = (open(&slots).await.unwrap(), open(&slots).await.unwrap());
+        let first = open(&slots).await.unwrap();
+        let second = open(&slots).await.unwrap();
         let third = open(&slots).await.unwrap();
         first.0.confirm();
         let fourth = open(&slots).await.unwrap();

@@ -218,7 +218,8 @@ async fn send(
 ) -> Result<(), RpcError> {
     let outcomes: Vec<(CatalogChange, Result<Answer, RpcError>)> = stream::iter(changes)
         .map(|change| async {
-            let (operation, token) = (change.operation.clone(), change.token.clone());
+            let operation = change.operation.clone();
+            let token = change.token.clone();
             (change, agent.call_with_token(operation, token).await)
         })
         .buffer_unordered(CHANGES_MAX)
@@ -313,7 +314,8 @@ mod tests {
                 reachability: Reachability::Disconnected("test".into()),
                 since: now,
             };
-            let (status, last_call) = (watch::Sender::new(disconnected), watch::Sender::new(now));
+            let status = watch::Sender::new(disconnected);
+            let last_call = watch::Sender::new(now);
             Self { status, last_call, answer, delay: Duration::ZERO }
         }
     }
@@ -321,7 +323,8 @@ mod tests {
     impl RpcClient for FakeServers {
         fn call(&self, _: RpcRequest) -> SendFuture<Result<Answer, RpcError>> {
             self.last_call.send_replace(Instant::now());
-            let (answer, after) = (self.answer.clone(), self.delay);
+            let answer = self.answer.clone();
+            let after = self.delay;
             Box::pin(async move {
                 tokio::time::sleep(after).await;
                 match answer {

@@ -65,8 +65,10 @@ impl Agent {
                 ..self.request(Operation::AclResolve, secret.clone(), None)
             };
             let deadline = request.deadline;
-            let (answer, sent) = (self.rpc_client.call(request), tokio::time::Instant::now());
-            let (recency, secret) = (self.token_recency.clone(), secret.clone());
+            let answer = self.rpc_client.call(request);
+            let sent = tokio::time::Instant::now();
+            let recency = self.token_recency.clone();
+            let secret = secret.clone();
             async move {
                 let timed_out =
                     |_| Err(RpcError::Deadline("no server answered in time".to_owned()));

@@ -33,7 +33,8 @@ pub struct ProcessHandles {
 
 impl Default for ProcessHandles {
     fn default() -> Self {
-        let (registry, reloads) = (MetricsRegistry::default(), ReloadHandle::default());
+        let registry = MetricsRegistry::default();
+        let reloads = ReloadHandle::default();
         Self { registry, reloads, log: Arc::new(NoLog) }
     }
 }

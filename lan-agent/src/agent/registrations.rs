@@ -67,8 +67,8 @@ impl Agent {
             self.client_authorizer(token)
                 .await?
                 .require(&service_permission(&service.name, Access::Read))?;
-            let (body, mut hasher) =
-                (service_json(&self.config.me.dc, &service), DefaultHasher::new());
+            let body = service_json(&self.config.me.dc, &service);
+            let mut hasher = DefaultHasher::new();
             body.to_string().hash(&mut hasher);
             let hash = hasher.finish();
             if known != Some(hash) || self.stopping().is_cancelled() || Instant::now() >= until {

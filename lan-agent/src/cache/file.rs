@@ -60,7 +60,8 @@ pub(super) struct SavedEntry {
 impl SavedEntry {
     pub(super) fn new(key: CacheKey, answer: &Answer, confirmed_ms: u64, read_ms: u64) -> Self {
         let Answer { outcome, meta, body } = answer.clone();
-        let (index, is_token_known) = (meta.index, false);
+        let index = meta.index;
+        let is_token_known = false;
         Self { key, outcome, index, body, confirmed_ms, read_ms, is_token_known }
     }
 
@@ -160,7 +161,8 @@ impl Cache {
     /// Replaces the answer of an entry, first in the file. Blocks.
     pub(crate) fn append(&self, entry: &Arc<CacheEntry>, answer: &Answer, now_ms: u64) {
         let Some(file) = &self.0.file else { return };
-        let (before, mut failed) = (entry.answer(), file.failed.lock());
+        let before = entry.answer();
+        let mut failed = file.failed.lock();
         let saved = SavedEntry::new(restored::for_file(&entry.key), answer, now_ms, now_ms);
         let content = encode([saved].into_iter());
         let written = match OpenOptions::new().append(true).open(&file.path) {
@@ -184,7 +186,8 @@ impl Cache {
             return None;
         }
         let cached = table.values().filter_map(|entry| {
-            let (confirmed_ms, read_ms) = (entry.confirmed_ms(now_ms), entry.last_used_ms());
+            let confirmed_ms = entry.confirmed_ms(now_ms);
+            let read_ms = entry.last_used_ms();
             let key = restored::for_file(&entry.key);
             let is_token_known = entry.is_token_known();
             let saved = SavedEntry::new(key, &*entry.answer()?, confirmed_ms, read_ms);

@@ -197,7 +197,8 @@ mod tests {
             dc: None,
         };
         let rows = [row("me", CheckStatus::Critical), row("other", CheckStatus::Passing)];
-        let (nodes, me) = (["other".to_owned()].into(), "me".to_owned());
+        let nodes = ["other".to_owned()].into();
+        let me = "me".to_owned();
         let known = KnownFailures { nodes, me, ..KnownFailures::default() };
         let pruned = prune_records(&msgpack::encode(&rows).unwrap(), &known).unwrap();
         let pruned: Vec<InstanceWithChecks> = msgpack::decode(&pruned).unwrap();

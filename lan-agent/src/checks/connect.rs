@@ -138,7 +138,8 @@ mod tests {
     #[tokio::test]
     async fn connects_to_the_first_address_that_accepts() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let ((refusing, _held), answering) = (closed_port(), listener.local_addr().unwrap());
+        let (refusing, _held) = closed_port();
+        let answering = listener.local_addr().unwrap();
         let (silent, _backlog) = full_backlog().await;
         let stream = connect_any(vec![refusing, silent, answering]).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), answering);

@@ -146,7 +146,8 @@ impl Drop for DockerExec {
         if self.finished {
             return;
         }
-        let (client, id) = (self.client.clone(), std::mem::take(&mut self.id));
+        let client = self.client.clone();
+        let id = std::mem::take(&mut self.id);
         // Without a runtime the agent is exiting.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {

@@ -208,7 +208,8 @@ impl CheckDriver {
             PreparedCheck::Probe(probe) => CheckMode::Scheduled(self.schedule(&definition, probe)),
             PreparedCheck::Alias { node, service } => {
                 let seed = self.random.next_u64();
-                let (check, token) = (check.clone(), definition.token.clone());
+                let check = check.clone();
+                let token = definition.token.clone();
                 let alias = AliasCheck { check, generation, node, service, token, seed };
                 let task = alias.follow(&self.local, &self.catalog, self.alias_results.0.clone());
                 CheckMode::Alias(AbortOnDropHandle::new(tokio::spawn(task)))
@@ -261,7 +262,8 @@ impl CheckDriver {
             self.checks.get_mut(&check)
         {
             scheduled.stage = RunStage::Waiting;
-            let (kind, pace) = (scheduled.kind, scheduled.pace);
+            let kind = scheduled.kind;
+            let pace = scheduled.pace;
             self.slots(kind).enqueue(check, pace);
         }
     }

@@ -71,7 +71,8 @@ mod tests {
 
     #[tokio::test]
     async fn tls_certificate_must_be_valid() {
-        let (trusted, other) = (TestAuthority::new(), TestAuthority::new());
+        let trusted = TestAuthority::new();
+        let other = TestAuthority::new();
         let server = serve(Some(trusted.acceptor(ClientAuthMode::Disabled)), serve_http2).await;
         let target = format!("localhost:{}", server.port());
         for (credentials, health) in [

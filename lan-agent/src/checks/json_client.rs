@@ -179,7 +179,8 @@ mod tests {
     #[tokio::test]
     async fn document_and_token_are_sent() {
         let web = server(201, r#"{"a":1}"#).await;
-        let (url, document) = (web.url("/x"), json!({ "b": 2 }));
+        let url = web.url("/x");
+        let document = json!({ "b": 2 });
         let request = JsonRequest {
             document: Some(&document),
             bearer_token: "secret",
@@ -262,7 +263,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_the_given_authorities_are_trusted() {
-        let (trusted, other) = (TestAuthority::new(), TestAuthority::new());
+        let trusted = TestAuthority::new();
+        let other = TestAuthority::new();
         let acceptor = trusted.acceptor(ClientAuthMode::Disabled);
         let web = WebServer::start(Some(acceptor), |_| Response::new(Full::from("{}"))).await;
         let url = format!("https://localhost:{}/", web.server.port());

@@ -183,7 +183,8 @@ impl ProbeRunner for ConfiguredProbe {
 
 impl ConfiguredProbe {
     async fn run(&mut self) -> CheckResult {
-        let (time_limit, context) = (self.timeout, &*self.context);
+        let time_limit = self.timeout;
+        let context = &*self.context;
         match &mut self.kind {
             ProbeKind::Script(program) => script::check(program).await,
             ProbeKind::OsService(name, program) => os_service::check(name, program).await,

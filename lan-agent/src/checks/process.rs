@@ -120,7 +120,8 @@ impl CheckProgram {
     /// Runs the program. Dropping the future kills it.
     pub(super) async fn run(&mut self) -> Result<ProgramRun, RunError> {
         let (program, args) = self.args.split_first().ok_or(RunError::NoProgram)?;
-        let (program, args) = (program.clone(), args.to_vec());
+        let program = program.clone();
+        let args = args.to_vec();
         let not_started =
             || RunError::NotStarted { program: program.clone(), timeout: self.timeout };
         let unfinished = match &mut self.previous {

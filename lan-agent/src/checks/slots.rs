@@ -66,7 +66,8 @@ impl RunLimits {
 
 impl RunSlots {
     pub(super) fn new(limit: usize) -> Self {
-        let (prompt, slow) = (VecDeque::new(), VecDeque::new());
+        let prompt = VecDeque::new();
+        let slow = VecDeque::new();
         Self { limit, used: 0, prompt, slow, reported: None }
     }
 

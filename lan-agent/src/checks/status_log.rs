@@ -20,7 +20,8 @@ type Statuses = OrdMap<Text, CheckStatus>;
 
 /// Logs changes until the agent stops.
 pub async fn run(local: LocalServices) {
-    let (mut changes, mut known) = (local.changes(), Statuses::new());
+    let mut changes = local.changes();
+    let mut known = Statuses::new();
     loop {
         changes.mark_unchanged();
         for check in local.read(|state| changed_checks(&mut known, state)) {

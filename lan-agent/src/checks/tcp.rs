@@ -47,7 +47,8 @@ mod tests {
 
     #[tokio::test]
     async fn failed_connection_is_critical() {
-        let ((refusing, _held), (silent, _backlog)) = (closed_port(), full_backlog().await);
+        let (refusing, _held) = closed_port();
+        let (silent, _backlog) = full_backlog().await;
         for (target, timeout, reason) in [
             (refusing.to_string(), TEST_TIMEOUT, "refused"),
             (silent.to_string(), SHORT_TIMEOUT, "no response from"),
@@ -62,7 +63,8 @@ mod tests {
 
     #[tokio::test]
     async fn tls_certificate_must_be_valid() {
-        let (trusted, other) = (TestAuthority::new(), TestAuthority::new());
+        let trusted = TestAuthority::new();
+        let other = TestAuthority::new();
         let server = serve(Some(trusted.acceptor(ClientAuthMode::Disabled)), |_| async {}).await;
         let target = Text::from(server.address().to_string());
         let tls = CheckTlsOptions { server_name: "localhost".into(), skip_verify: false };

@@ -165,7 +165,8 @@ impl AnswerContext<'_> {
     /// Answers a question about a node.
     pub(super) fn node(&self, node: Option<&DnsNode>) -> DnsReply {
         let Some(node) = node else { return self.nxdomain() };
-        let (kind, name) = (self.query.query_type, &self.query.name);
+        let kind = self.query.query_type;
+        let name = &self.query.name;
         let ttl = seconds(self.settings.node_ttl);
         let texts = || {
             let texts = node.txt.iter();
@@ -187,7 +188,8 @@ impl AnswerContext<'_> {
 
     /// Answers a question for an address that is encoded in the name.
     pub(super) fn address(&self, address: IpAddr) -> DnsReply {
-        let (kind, name) = (self.query.query_type, &self.query.name);
+        let kind = self.query.query_type;
+        let name = &self.query.name;
         let ttl = seconds(self.settings.node_ttl);
         let fits = match address {
             IpAddr::V4(_) => matches!(kind, RecordType::A | RecordType::ANY),
@@ -257,9 +259,12 @@ impl AnswerContext<'_> {
         unique: bool,
         ttl: u32,
     ) -> Vec<Record> {
-        let (kind, name) = (self.query.query_type, &self.query.name);
+        let kind = self.query.query_type;
+        let name = &self.query.name;
         let count_max = self.addresses_max();
-        let (mut answers, mut host, mut seen) = (Vec::new(), None, BTreeSet::new());
+        let mut answers = Vec::new();
+        let mut host = None;
+        let mut seen = BTreeSet::new();
         for instance in instances {
             if answers.len() >= count_max {
                 break;
@@ -316,9 +321,12 @@ impl AnswerContext<'_> {
         let own_names = DatacenterNames::new(self.zone, self.dc);
         let len_min = POINTER_LEN + RECORD_LEN_MIN + 6 + POINTER_LEN;
         let count_max = TARGETS_MAX.min(self.len_max / len_min + 1);
-        let (mut answers, mut additionals, mut host_targets) = (Vec::new(), Vec::new(), Vec::new());
+        let mut answers = Vec::new();
+        let mut additionals = Vec::new();
+        let mut host_targets = Vec::new();
         let mut seen = BTreeSet::new();
-        let (mut seen_targets, mut seen_nodes) = (BTreeSet::new(), BTreeSet::new());
+        let mut seen_targets = BTreeSet::new();
+        let mut seen_nodes = BTreeSet::new();
         for instance in instances {
             if answers.len() >= count_max {
                 break;
@@ -359,8 +367,9 @@ impl AnswerContext<'_> {
     pub(super) fn zone(&self, servers: &ServiceInstances, random: &mut SmallRng) -> DnsReply {
         let names = DatacenterNames::new(self.zone, self.dc);
         let ttl = seconds(self.settings.node_ttl);
-        let (mut name_servers, mut additionals, mut seen) =
-            (Vec::new(), Vec::new(), BTreeSet::new());
+        let mut name_servers = Vec::new();
+        let mut additionals = Vec::new();
+        let mut seen = BTreeSet::new();
         for server in weighted_order(servers, random) {
             if name_servers.len() >= NAME_SERVERS_MAX {
                 break;

@@ -106,7 +106,8 @@ impl MessageWriter<'_> {
             }
         }
         // Binary search: `fits` answers fit, `too_many` do not.
-        let (mut fits, mut too_many) = (0, count_max);
+        let mut fits = 0;
+        let mut too_many = count_max;
         let mut best = None;
         while too_many - fits > 1 {
             let middle = fits + (too_many - fits) / 2;

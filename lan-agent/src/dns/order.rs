@@ -98,7 +98,8 @@ mod tests {
     fn clients_that_ignore_weights_use_drawn_instances_by_their_weights() {
         for weights in [vec![9_u16, 1], vec![9, 9, 1, 1], vec![255, 28, 28, 100, 3], vec![4, 4]] {
             let mut random = SmallRng::seed_from_u64(1);
-            let (mut spread, mut first) = (vec![0.0; weights.len()], vec![0.0; weights.len()]);
+            let mut spread = vec![0.0; weights.len()];
+            let mut first = vec![0.0; weights.len()];
             for _ in 0..4000 {
                 let all = Vec::from_iter(0..weights.len());
                 let (drawn, _) = draw(all, |at| weights[*at], &mut random);

@@ -215,7 +215,8 @@ impl HostAddresses {
             Ok(ip) => Some(HostAddress::Ip(ip)),
             Err(_) => parse_host_name(address).map(HostAddress::Host),
         };
-        let (mut v4, mut v6) = (parsed(v4), parsed(v6));
+        let mut v4 = parsed(v4);
+        let mut v6 = parsed(v6);
         match primary {
             Some(HostAddress::Ip(IpAddr::V4(ip))) => v4 = Some(ip),
             Some(HostAddress::Ip(IpAddr::V6(ip))) => v6 = Some(ip),

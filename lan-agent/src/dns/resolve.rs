@@ -225,7 +225,8 @@ impl DnsResolver {
             }
             ZoneQuestion::Service(service) => {
                 let found = self.instances(context, service).await?;
-                let (name, port) = (&service.name, service.port.as_ref());
+                let name = &service.name;
+                let port = service.port.as_ref();
                 Ok(context.service(name, port, instances(&found), &mut self.new_random()))
             }
             ZoneQuestion::Query(name, dc) => {

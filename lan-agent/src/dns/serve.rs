@@ -101,7 +101,8 @@ impl DnsSockets {
 
 pub(super) async fn run(resolver: Arc<DnsResolver>, sockets: Vec<DnsSockets>) {
     let stop = resolver.agent().stopping().clone();
-    let (connections_max, metrics) = (limits::dns_connections(), DnsMetrics::resolve());
+    let connections_max = limits::dns_connections();
+    let metrics = DnsMetrics::resolve();
     let server = Arc::new(DnsServer {
         resolver,
         waiting: TaskTracker::new(),

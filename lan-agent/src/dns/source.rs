@@ -141,7 +141,8 @@ mod tests {
     async fn a_question_does_not_wait_for_a_long_transfer() {
         let servers = ThinLine(watch::Sender::new(ServerStatus::initial(Instant::now())));
         let fixture = fixture::agent(Arc::new(servers), |_| {});
-        let (source, dc) = (RecordSource::new(fixture.agent.clone()), "dc2".parse().unwrap());
+        let source = RecordSource::new(fixture.agent.clone());
+        let dc = "dc2".parse().unwrap();
         for allow_stale in [true, false] {
             let subject = LookupSubject::Health { service: "web".into(), passing: true };
             let lookup = CatalogLookup {
@@ -149,8 +150,8 @@ mod tests {
                 selection: Selection::default(),
                 format: AnswerFormat::Records,
             };
-            let (settings, began) =
-                (DnsSettings { allow_stale, ..DnsSettings::default() }, Instant::now());
+            let settings = DnsSettings { allow_stale, ..DnsSettings::default() };
+            let began = Instant::now();
             let answer = source.lookup(Some(&dc), lookup, &settings).await;
             assert!(matches!(answer, Err(RpcError::Deadline(_))));
             assert_eq!(began.elapsed(), QUESTION_TIMEOUT);

@@ -56,7 +56,8 @@ impl Required {
         match self {
             Required::Public | Required::ByOperation | Required::ByHandler => None,
             Required::Token(resource, access) => {
-                let (agent, token) = (cx.agent.clone(), cx.client_token());
+                let agent = cx.agent.clone();
+                let token = cx.client_token();
                 Some(RequiredAccess { agent, token, resource, access })
             }
         }

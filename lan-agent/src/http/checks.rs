@@ -88,7 +88,8 @@ pub(super) async fn update(mut cx: RequestContext) -> ApiResult {
     let id = cx.path_end()?;
     let value = read_json(&mut cx).await?;
     let mut fields = RecordFields::new(&value, RecordFormat::Agent)?;
-    let (status, output) = (fields.text("status")?, fields.text("output")?.to_string());
+    let status = fields.text("status")?;
+    let output = fields.text("output")?.to_string();
     fields.reject_mistakes(&[], &[])?;
     let Some(health) = CheckStatus::from_name(&status) else {
         return Err(RequestError::bad_request(format!("Invalid check status: '{status}'")));
@@ -112,7 +113,8 @@ fn tags<'a>(state: &'a NodeState, entry: &LocalCheck) -> &'a [Text] {
 }
 
 pub(super) fn check_json(state: &NodeState, entry: &LocalCheck) -> Value {
-    let (node, tags) = (&state.node().name, tags(state, entry));
+    let node = &state.node().name;
+    let tags = tags(state, entry);
     view_json(&CheckView { node, check: &entry.check, tags })
 }
 

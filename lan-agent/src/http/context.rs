@@ -379,7 +379,8 @@ impl RequestOptions {
         let wait = time(given("wait"), |_| "Invalid wait time".to_owned())?;
         let invalid_stale = |text: &str| format!("Invalid max_stale value {text:?}");
         let max_stale = time(given("max_stale"), invalid_stale)?;
-        let (mut dc, mut datacenters) = (None, None);
+        let mut dc = None;
+        let mut datacenters = None;
         if given("datacenter").is_some_and(|long_form| Some(long_form) != given("dc")) {
             let text = "Cannot specify different datacenters in ?dc and ?datacenter";
             return Err(RequestError::bad_request(text));

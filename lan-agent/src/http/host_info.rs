@@ -115,7 +115,8 @@ fn disk(reader: &mut HostFiles) -> Value {
         }
     };
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
-    let (free, used) = (bytes(stat.f_bavail), bytes(stat.f_blocks.saturating_sub(stat.f_bfree)));
+    let free = bytes(stat.f_bavail);
+    let used = bytes(stat.f_blocks.saturating_sub(stat.f_bfree));
     let inodes_used = stat.f_files.saturating_sub(stat.f_ffree);
     let mounts = reader.read("/proc/self/mounts");
     json!({

@@ -41,7 +41,8 @@ pub(super) async fn list(cx: RequestContext) -> ApiResult {
 
 /// `POST /v1/connect/intentions`: creates an intention with an ID.
 pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
-    let (id, body) = (cx.agent.new_request_id().0.to_string().into(), body(&mut cx).await?);
+    let id = cx.agent.new_request_id().0.to_string().into();
+    let body = body(&mut cx).await?;
     cx.answer_call(Operation::IntentionChange(IntentionChange::Create { id, body })).await
 }
 
@@ -62,7 +63,8 @@ pub(super) async fn get(cx: RequestContext) -> ApiResult {
 
 /// `PUT /v1/connect/intentions/:id` or `/exact`.
 pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
-    let (key, body) = (key(&cx)?, body(&mut cx).await?);
+    let key = key(&cx)?;
+    let body = body(&mut cx).await?;
     cx.answer_call(Operation::IntentionChange(IntentionChange::Set { key, body })).await
 }
 

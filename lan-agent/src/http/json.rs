@@ -67,7 +67,8 @@ mod tests {
 
     /// Indents input in parts of `len` bytes.
     fn in_parts(compact: &[u8], len: usize) -> Vec<u8> {
-        let (mut indenter, mut out) = (Indenter::default(), Vec::new());
+        let mut indenter = Indenter::default();
+        let mut out = Vec::new();
         compact.chunks(len).for_each(|part| indenter.indent(part, &mut out));
         indenter.finish(&mut out);
         out

@@ -106,7 +106,8 @@ fn combine<'a>(
     outcomes: impl Iterator<Item = (&'a Datacenter, Result<Answer, RequestError>)>,
     request: &KeyringRequest,
 ) -> Result<Vec<Answer>, RequestError> {
-    let (mut answers, mut failures) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut failures = Vec::new();
     let mut completed = Vec::new();
     for (dc, outcome) in outcomes {
         match outcome {

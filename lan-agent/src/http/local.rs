@@ -50,7 +50,8 @@ pub(super) async fn members(cx: RequestContext) -> ApiResult {
 /// Returns the members of the requested segment. As in Consul, `_all` stands for all segments of the
 /// agent. The default is the segment of a client agent, and the default one of a server.
 fn lan_members(cx: &RequestContext) -> Result<Arc<Vec<PoolMember>>, RequestError> {
-    let (pool, query) = (&cx.agent.pool, &cx.query);
+    let pool = &cx.agent.pool;
+    let query = &cx.query;
     let segment = match query.get("segment") {
         Some("_all") => return Ok(pool.members()),
         None | Some("") => pool.segment(),
@@ -176,7 +177,8 @@ pub(super) async fn join(cx: RequestContext) -> ApiResult {
 /// `/v1/agent/leave`, with `?force`: responds once the other nodes are informed. The agent then stops.
 pub(super) async fn leave(cx: RequestContext) -> ApiResult {
     // The leave completes even if the client disconnects.
-    let (agent, force) = (cx.agent.clone(), cx.query.is_true("force"));
+    let agent = cx.agent.clone();
+    let force = cx.query.is_true("force");
     tokio::spawn(async move { agent.leave(force).await }).await??;
     Ok(ApiReply::empty())
 }

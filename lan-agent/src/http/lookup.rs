@@ -85,7 +85,8 @@ pub(super) async fn checks_in_state(cx: RequestContext) -> ApiResult {
 /// boolean values. With `connect`, `/v1/health/connect/:service`: the proxies of the service, and its
 /// native instances.
 pub(super) async fn service_health(cx: RequestContext, connect: bool) -> ApiResult {
-    let (subject, selection) = (health_subject(&cx)?, selection(&cx));
+    let subject = health_subject(&cx)?;
+    let selection = selection(&cx);
     let no_failover = cx.query.has("no-failover");
     let target = TargetSelection {
         subset: cx.query.get("subset").filter(|name| !name.is_empty()).map(Text::from),

@@ -73,7 +73,8 @@ pub(super) async fn status(cx: RequestContext) -> ApiResult {
 
 /// `GET /v1/agent/connect/ca/leaf/:service`.
 pub(super) async fn leaf(cx: RequestContext) -> ApiResult {
-    let (service, blocking) = (cx.name(MISSING_SERVICE)?, cx.blocking()?);
+    let service = cx.name(MISSING_SERVICE)?;
+    let blocking = cx.blocking()?;
     let token = cx.agent.config.tokens.or_default(cx.client_token());
     let answer = cx.agent.watch_leaf_json(&service, &token, blocking).await?;
     Ok(ApiReply::answer(answer, IndexHeader::Yes))
@@ -94,7 +95,8 @@ fn parse_report(node: Text, body: &str) -> Result<TrafficReport, RequestError> {
         upstreams.push((upstream.datacenter, upstream.service.into(), traffic(&upstream.traffic)?));
     }
     let inbound = traffic(&report.inbound.unwrap_or_default())?;
-    let (proxy, service) = (report.proxy.into(), report.service.into());
+    let proxy = report.proxy.into();
+    let service = report.service.into();
     Ok(TrafficReport { node, proxy, service, inbound, upstreams })
 }
 

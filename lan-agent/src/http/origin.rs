@@ -75,7 +75,8 @@ impl OriginRules {
     /// Tells what sent a request that changes something. Fails for websites that may not.
     pub(super) fn sender(&self, headers: &HeaderMap) -> Result<Sender, RequestError> {
         let text = |name: &str| headers.get(name).and_then(|it| it.to_str().ok()).unwrap_or("");
-        let (site, origin) = (text("sec-fetch-site"), text("origin"));
+        let site = text("sec-fetch-site");
+        let origin = text("origin");
         let url = origin.parse::<Uri>().ok().filter(|url| url.scheme().is_some());
         let is_host = |host: &str| url.as_ref().is_some_and(|url| is_loaded_from(url, host));
         let is_own_page = match site {

@@ -98,7 +98,8 @@ impl ResponseCache {
         // Fixed hash keys are safe here: a collision only sends a request to the router.
         let hash = FixedState::default().hash_one(&key);
         let index = hash as usize % SLOTS;
-        let (slot, began) = (&self.slots[index], Instant::now());
+        let slot = &self.slots[index];
+        let began = Instant::now();
         let cached = slot.response.load();
         if let Some(cached) = cached.as_ref().filter(|cached| cached.request == key) {
             if let Some(age) = self.check(cached) {
@@ -106,7 +107,8 @@ impl ResponseCache {
                 let Some(confirmed) = cached.source.receipt.confirmation() else {
                     return Either::Right(Box::pin(ready(self.repeat(cached, age, began))));
                 };
-                let (cache, cached) = (self.clone(), cached.clone());
+                let cache = self.clone();
+                let cached = cached.clone();
                 return Either::Right(Box::pin(async move {
                     match confirmed.await.then(|| cache.check(&cached)).flatten() {
                         Some(age) => cache.repeat(&cached, age, began),
@@ -120,7 +122,8 @@ impl ResponseCache {
             return Either::Left(route(request));
         }
         slot.missed.store(0, Relaxed);
-        let (cache, source) = (self.clone(), WantedSource::default());
+        let cache = self.clone();
+        let source = WantedSource::default();
         request.extensions_mut().insert(source.clone());
         let routed = route(request);
         Either::Right(Box::pin(async move { cache.store(index, key, source, routed.await).await }))

@@ -141,7 +141,8 @@ pub fn bind(
     config: Config,
     agent: Arc<Agent>,
 ) -> Result<(Vec<BoundAddress>, impl Future<Output = ()> + Send + use<>), HttpBindError> {
-    let (mut listeners, mut places) = (Vec::new(), Vec::new());
+    let mut listeners = Vec::new();
+    let mut places = Vec::new();
     let remote =
         config.remote.iter().flat_map(|(dc, all)| all.iter().map(move |it| (it, Some(dc))));
     for (listen, dc) in config.listen.iter().map(|it| (it, None)).chain(remote) {
@@ -398,7 +399,8 @@ impl Service<Request<Body>> for ConnectionService {
             request.headers_mut().insert(header::HOST, host);
         }
         let exchange = self.activity.begin();
-        let (router, caller) = (self.router.clone(), self.caller.clone());
+        let router = self.router.clone();
+        let caller = self.caller.clone();
         let route = move |mut request: Request<Body>| {
             request.extensions_mut().insert(caller.peer.clone());
             if let Some(remote) = &caller.remote {

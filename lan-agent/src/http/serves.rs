@@ -33,7 +33,8 @@ pub(super) async fn answer_public(cx: RequestContext) -> ApiResult {
 }
 
 pub(super) async fn answer(cx: RequestContext) -> ApiResult {
-    let (service, home) = (cx.name(MISSING_SERVICE)?, &cx.agent.config.me.dc);
+    let service = cx.name(MISSING_SERVICE)?;
+    let home = &cx.agent.config.me.dc;
     if let Some(dc) = cx.remote_datacenter()? {
         return Err(RequestError::bad_request(format!(
             "?dc is not possible: ask an agent of {dc}"

@@ -233,7 +233,8 @@ struct Upload<'a> {
 
 impl Upload<'_> {
     async fn send(&self, body: &mut BodyParts) -> Result<Option<ConversionReport>, RequestError> {
-        let (mut parts, mut report) = (0, None);
+        let mut parts = 0;
+        let mut report = None;
         match body.next().await? {
             Some(first) if first.starts_with(GZIP) => {
                 let mut converted = self.convert(first, body).await?;
@@ -271,7 +272,9 @@ impl Upload<'_> {
         first: Bytes,
         body: &mut BodyParts,
     ) -> Result<SnapshotPart, RequestError> {
-        let (id, mut part, mut next) = (self.id, 0, Some(first));
+        let id = self.id;
+        let mut part = 0;
+        let mut next = Some(first);
         while let Some(data) = next {
             let import = SnapshotRequest::Import { id, part, data: data.into() };
             self.transfer.call(import).await?;
@@ -286,7 +289,8 @@ impl Upload<'_> {
 impl Drop for Upload<'_> {
     fn drop(&mut self) {
         if self.ends_on_drop {
-            let (transfer, id) = (self.transfer.clone(), self.id);
+            let transfer = self.transfer.clone();
+            let id = self.id;
             tokio::spawn(async move { transfer.cancel(id).await });
         }
     }

@@ -252,7 +252,6 @@ async fn requests_are_mapped_to_operations() {
 
 #[tokio::test]
 async fn union_and_query_requests_are_mapped_to_operations() {
-    let rig = HttpFixture::start(FakeRpcClient::answering(found(meta(1), "true")));
     let query_id = "00000000-0000-0000-0000-00000000000a";
     let query_path = "/v1/query/00000000-0000-0000-0000-00000000000A";
     let run = |name: &str, limit, near: &str| {
@@ -267,22 +266,12 @@ async fn union_and_query_requests_are_mapped_to_operations() {
         Operation::Lookup(CatalogLookup { subject, selection, format: AnswerFormat::Json })
     };
     let union = |subject, of: &[&str], seen: &[(&str, u64)]| {
-        let (selection, form) = (Selection::default(), AnswerFormat::Json);
+        let selection = Selection::default();
+        let form = AnswerFormat::Json;
         Operation::Union(UnionLookup {
             datacenters: of.iter().map(|dc| dc.parse().unwrap()).collect(),
             lookup: CatalogLookup { subject, selection, format: form },
             seen: seen.iter().map(|(dc, index)| (dc.parse().unwrap(), *index)).collect(),
-        })
-    };
-    let explain = |service: Option<&str>, lost: &[&str], overload_percent| {
-        let lost = lost.iter().map(|dc| dc.parse().unwrap()).collect();
-        let (service, scope) = (service.map(Into::into), FederationScope::Federation);
-        Operation::FailoverExplain(FailoverExplain {
-            service,
-            lost,
-            overload_percent,
-            scope,
-            is_complete: false,
         })
     };
     let table = [
@@ -306,6 +295,25 @@ async fn union_and_query_requests_are_mapped_to_operations() {
                 &[("dc1", 7), ("dc2", 9)],
             ),
         ),
+    ];
+    assert_operations(&table).await;
+}
+
+#[tokio::test]
+async fn forecast_requests_are_mapped_to_operations() {
+    let explain = |service: Option<&str>, lost: &[&str], overload_percent| {
+        let lost = lost.iter().map(|dc| dc.parse().unwrap()).collect();
+        let service = service.map(Into::into);
+        let scope = FederationScope::Federation;
+        Operation::FailoverExplain(FailoverExplain {
+            service,
+            lost,
+            overload_percent,
+            scope,
+            is_complete: false,
+        })
+    };
+    let table = [
         ("GET", "/v1/federation/failover", explain(None, &[], 200)),
         ("GET", "/v1/federation/failover?lose=dc2,dc3", explain(None, &["dc2", "dc3"], 200)),
         (
@@ -314,10 +322,16 @@ async fn union_and_query_requests_are_mapped_to_operations() {
             explain(Some("web"), &["dc2", "dc3"], 150),
         ),
     ];
+    assert_operations(&table).await;
+}
+
+/// Sends each request, given as method and path, and checks the operation that the agent makes of it.
+async fn assert_operations(table: &[(&str, &str, Operation)]) {
+    let rig = HttpFixture::start(FakeRpcClient::answering(found(meta(1), "true")));
     for (method, path, operation) in table {
         let got = rig.client.send(method, path, &[], "v").await;
         assert_eq!(got.status, 200, "{method} {path}: {}", got.body);
-        assert_eq!(rig.fake.last_request().operation, operation, "{method} {path}");
+        assert_eq!(rig.fake.last_request().operation, *operation, "{method} {path}");
     }
 }
 
@@ -491,8 +505,8 @@ async fn blocking_reads_have_index_wait_and_deadline() {
 #[tokio::test]
 async fn requests_have_unique_ids_and_the_client_trace_id() {
     let rig = HttpFixture::start(FakeRpcClient::answering(found(meta(1), "true")));
-    let (given, trace) =
-        ("4bf92f35-77b3-4da6-a3ce-929d0e0e4736", "4bf92f3577b34da6a3ce929d0e0e4736");
+    let given = "4bf92f35-77b3-4da6-a3ce-929d0e0e4736";
+    let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
     let headers = [("X-Causeway-Trace", given), ("X-Consul-Token", "t0")];
     let got = rig.client.send("PUT", "/v1/kv/a", &headers, "v").await;
     let first = rig.fake.last_request();

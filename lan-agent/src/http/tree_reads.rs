@@ -68,7 +68,8 @@ async fn call_coalesced(
     request: RpcRequest,
 ) -> Result<Answer, RpcError> {
     let deadline = request.deadline;
-    let (sender, shared) = (agent.clone(), request.clone());
+    let sender = agent.clone();
+    let shared = request.clone();
     let send = move || async move {
         // Other requests share the call and may have later deadlines.
         let deadline = Instant::now() + sender.config.request_timeout;

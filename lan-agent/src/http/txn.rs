@@ -104,12 +104,14 @@ fn operation(entry: &Value) -> Result<Option<TxnOp>, DefinitionError> {
 }
 
 fn kv_operation(mut fields: RecordFields<'_>) -> Result<TxnOp, DefinitionError> {
-    let (name, key) = (fields.text("verb")?, fields.get::<String>("key")?);
+    let name = fields.text("verb")?;
+    let key = fields.get::<String>("key")?;
     let value = wrapped_base64::decode(fields.get::<String>("value")?)
         .map_err(|error| FieldError::new(format!("illegal base64 data: {error}")))?;
     let value = Bytes::from(value);
     let flags = fields.get("flags")?;
-    let (session, index) = (fields.text("session"), fields.get("index"));
+    let session = fields.text("session");
+    let index = fields.get("index");
     // An unknown field may be meant as the missing one: without `Key`, `delete-tree` deletes all keys.
     let sets_value = matches!(&*name, "set" | "cas" | "lock" | "unlock");
     if key.is_empty() || (sets_value && value.is_empty()) {
@@ -225,7 +227,9 @@ mod tests {
             {"KV":{"Verb":"check-session","Key":"a"}}
         ]"#;
         let lock = |verb, session: &str, value: &'static [u8], flags| {
-            let (key, session, value) = ("a".to_owned(), session.into(), value.into());
+            let key = "a".to_owned();
+            let session = session.into();
+            let value = value.into();
             TxnOp::Lock(KvLock { verb, key, session, value, flags })
         };
         let expected = [

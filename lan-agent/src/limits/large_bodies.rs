@@ -100,7 +100,8 @@ impl LargeBodies {
         let mut table = self.0.table.lock();
         if table.total_len > 0 && table.total_len + len > self.0.total_len_max {
             api::limits::exceeded("large_answers");
-            let (total, max) = (table.total_len >> 20, self.0.total_len_max >> 20);
+            let total = table.total_len >> 20;
+            let max = self.0.total_len_max >> 20;
             return Err(RpcError::Busy(format!(
                 "Too many large answers are being read ({total} MiB, max: {max} MiB): retry \
                  later, or request less"

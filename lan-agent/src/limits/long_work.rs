@@ -149,7 +149,8 @@ mod tests {
 
     #[tokio::test]
     async fn clients_take_turns() {
-        let (long_work, order) = (LongWork::default(), Arc::new(Mutex::new(Vec::new())));
+        let long_work = LongWork::default();
+        let order = Arc::new(Mutex::new(Vec::new()));
         let requests = ["a1", "a2", "a3", "b1", "c1", "b2"].map(|name| {
             let order = order.clone();
             let client = name.as_bytes()[0];

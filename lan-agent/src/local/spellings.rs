@@ -40,7 +40,8 @@ mod tests {
 
     #[test]
     fn an_id_is_found_in_any_case_until_it_is_removed() {
-        let (mut table, mut spellings) = (BTreeMap::new(), Spellings::default());
+        let mut table = BTreeMap::new();
+        let mut spellings = Spellings::default();
         for id in ["api", "Db", "db", "Übel"] {
             table.insert(Text::from(id), id);
             spellings.insert(&id.into());

@@ -285,7 +285,8 @@ impl NodeState {
             });
         }
         self.rejected.forget(&ChangeSubject::Service(id.clone()));
-        let (is_sidecar, token) = (false, Secret::default());
+        let is_sidecar = false;
+        let token = Secret::default();
         let entry = LocalService { service, source, is_sidecar, token, defined_tags };
         self.services.insert(id.clone(), entry);
         self.service_spellings.insert(&id);
@@ -441,7 +442,8 @@ impl NodeState {
         output: &str,
         now: Instant,
     ) -> Result<ReportOutcome, UnknownId> {
-        let (delay, changed_services) = (self.output_delay, &mut self.changed);
+        let delay = self.output_delay;
+        let changed_services = &mut self.changed;
         let reported = self.checks.update(id, |entry| {
             let ttl = match &entry.definition.probe {
                 Probe::Ttl(ttl) => Some(*ttl),

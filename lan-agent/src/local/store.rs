@@ -164,7 +164,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = RegistrationStore::open(dir.path()).unwrap();
         let service = |id: &str| {
-            let (id, name) = (id.into(), "web".into());
+            let id = id.into();
+            let name = "web".into();
             let service = CatalogService { id, name, ..CatalogService::default() };
             StoredService { service, is_sidecar: false, token: Secret::new("t") }
         };

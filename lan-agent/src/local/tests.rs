@@ -514,7 +514,8 @@ async fn a_result_survives_a_restart_unless_the_probe_or_the_boot_differs() {
         local
     };
     let status = |target| start(target).read(|state| state.service_status("web"));
-    let (first, stop) = (start("a:1"), tokio_util::sync::CancellationToken::new());
+    let first = start("a:1");
+    let stop = tokio_util::sync::CancellationToken::new();
     first.report(&"service:web".into(), CheckStatus::Passing, "fine").unwrap();
     stop.cancel();
     results::run(&first, &stop).await;

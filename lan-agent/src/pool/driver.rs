@@ -404,7 +404,8 @@ impl LanPoolDriver {
                 let _ignored = done.send(self.gossip.engine().export());
             }
             PoolCommand::Admit { peer, theirs, done } => {
-                let (now, members) = (self.started.elapsed(), self.publisher.members_of_several());
+                let now = self.started.elapsed();
+                let members = self.publisher.members_of_several();
                 let (answer, actions) = self.gossip.admit(now, &peer, &theirs, &members);
                 self.apply_outputs(actions);
                 let _ignored = done.send(answer);

@@ -521,7 +521,8 @@ mod tests {
                 Some(key).filter(|it| !it.is_empty()).map(Text::from).into_iter().collect();
             IndexedKeys { index, keys: keys.into() }
         };
-        let (own, none) = (keys(7, "a"), keys(0, ""));
+        let own = keys(7, "a");
+        let none = keys(0, "");
         let best = |answers: &[&IndexedKeys], contact| {
             let answers = answers.iter().copied().cloned().collect();
             best_answer(answers, &own, contact)

@@ -137,7 +137,8 @@ impl JobRunner {
         command: &mut RunningCommand,
         quiet_max: Duration,
     ) -> Result<i32, JobError> {
-        let (mut len, mut last_heartbeat) = (0, None);
+        let mut len = 0;
+        let mut last_heartbeat = None;
         for number in 0.. {
             match command.next(quiet_max).await? {
                 CommandEvent::Output(_) if len > OUTPUT_LEN_MAX => {

@@ -91,7 +91,10 @@ where
         in_flight.next = Some(next.clone());
         let before = in_flight.current.clone();
         drop(calls);
-        let (coalescer, key, call, mut current) = (self.clone(), key.clone(), send(), next.clone());
+        let coalescer = self.clone();
+        let key = key.clone();
+        let call = send();
+        let mut current = next.clone();
         tokio::spawn(async move {
             before.completed().await;
             // Requests from now on belong to the next call.
@@ -211,7 +214,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_during_a_call_share_the_next_call() {
-        let (coalescer, web) = (Coalescer::default(), "web");
+        let coalescer = Coalescer::default();
+        let web = "web";
         let (first, complete_first) = join(&coalescer, web);
         let (second, complete_second) = join(&coalescer, web);
         let (third, complete_third) = join(&coalescer, web);
@@ -233,7 +237,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_during_the_next_call_wait_for_the_one_after_it() {
-        let (coalescer, web) = (Coalescer::default(), "web");
+        let coalescer = Coalescer::default();
+        let web = "web";
         let (first, complete_first) = join(&coalescer, web);
         let (second, complete_second) = join(&coalescer, web);
         complete_first.send("1").unwrap();
@@ -247,7 +252,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_calls_are_not_joined_and_deadlines_are_kept() {
-        let (coalescer, web) = (Coalescer::default(), "web");
+        let coalescer = Coalescer::default();
+        let web = "web";
         let (first, _complete) = join(&coalescer, web);
         sleep(JOIN_WINDOW + Duration::from_millis(1)).await;
         assert!(join(&coalescer, web).0.is_none(), "it is sent individually");
@@ -257,7 +263,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn call_survives_its_caller_and_a_failed_call_is_replaced() {
-        let (coalescer, web) = (Coalescer::default(), "web");
+        let coalescer = Coalescer::default();
+        let web = "web";
         let (first, complete_first) = join(&coalescer, web);
         drop(first);
         let (second, complete_second) = join(&coalescer, web);

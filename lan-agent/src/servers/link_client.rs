@@ -238,13 +238,14 @@ impl LinkRpcClientInner {
             self.update_pace();
             let next_check = self.update_status(&mut disconnected_since);
             // The status changes no faster than the pings.
-            let next_check =
-                next_check.map(|at| match self.server_status.borrow().is_connected() {
-                    true if self.pool.size() >= CROWD_MIN => {
-                        at.max(Instant::now() + self.ping_interval_min())
-                    }
-                    _ => at,
-                });
+            let next_check = next_check.map(|at| {
+                let is_connected = self.server_status.borrow().is_connected();
+                if is_connected && self.pool.size() >= CROWD_MIN {
+                    at.max(Instant::now() + self.ping_interval_min())
+                } else {
+                    at
+                }
+            });
             let changes = self.servers.lock().update_connections(Instant::now());
             self.apply_changes(changes).await;
             self.update_heartbeat_rate();
@@ -353,7 +354,8 @@ impl LinkRpcClientInner {
     }
 
     fn update_paths(&self) -> ConnectionChanges {
-        let (paths, now) = (path_states(self.endpoint.paths()), Instant::now());
+        let paths = path_states(self.endpoint.paths());
+        let now = Instant::now();
         let mut servers = self.servers.lock();
         let leader = servers.leader(now);
         let changes = servers.update_paths(paths, now);

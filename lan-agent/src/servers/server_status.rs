@@ -192,7 +192,8 @@ mod tests {
 
     #[test]
     fn one_server_with_a_leader_is_enough() {
-        let (led, leaderless) = (heartbeat_payload(true), heartbeat_payload(false));
+        let led = heartbeat_payload(true);
+        let leaderless = heartbeat_payload(false);
         assert_eq!(from_heartbeats(&[&leaderless, &led]), Some(Reachability::Connected));
         assert_eq!(from_heartbeats(&[&leaderless, &leaderless]), Some(Reachability::Leaderless));
         assert_eq!(

@@ -123,7 +123,9 @@ impl TokenCache {
         F: Future<Output = Result<TokenPermissions, RpcError>> + Send + 'static,
     {
         let send = || {
-            let (cache, secret, answer) = (self.clone(), secret.clone(), ask());
+            let cache = self.clone();
+            let secret = secret.clone();
+            let answer = ask();
             async move { cache.receive(&secret, answer.await, now_ms) }
         };
         self.requests.join_current(secret, send).ok_or_else(|| {
@@ -228,7 +230,8 @@ mod tests {
         answer: Result<TokenPermissions, RpcError>,
     ) -> Result<String, RpcError> {
         let ask = || std::future::ready(answer);
-        let (secret, settings) = (Secret::new("s"), settings(policy));
+        let secret = Secret::new("s");
+        let settings = settings(policy);
         let resolved = cache.resolve(&secret, &settings, now_ms, ASK_TIMEOUT, ask).await;
         let readable = |it: Arc<Authorizer>| {
             ["a", "b"].into_iter().filter(|key| it.may_read(Resource::Key, key)).collect()
@@ -242,7 +245,8 @@ mod tests {
 
     #[tokio::test]
     async fn permissions_are_requested_again_after_their_ttl() {
-        let (cache, policy) = (TokenCache::default(), DownPolicy::ExtendCache);
+        let cache = TokenCache::default();
+        let policy = DownPolicy::ExtendCache;
         assert_eq!(resolve(&cache, policy, 0, Ok(permissions("a", None))).await.unwrap(), "a");
         let newer = || Ok(permissions("b", None));
         assert_eq!(resolve(&cache, policy, TTL_MS - 1, newer()).await.unwrap(), "a");
@@ -279,7 +283,8 @@ mod tests {
 
     #[tokio::test]
     async fn async_cache_answers_before_the_servers_do() {
-        let (cache, policy) = (TokenCache::default(), DownPolicy::AsyncCache);
+        let cache = TokenCache::default();
+        let policy = DownPolicy::AsyncCache;
         resolve(&cache, policy, 0, Ok(permissions("a", None))).await.unwrap();
         let refreshed = resolve(&cache, policy, TTL_MS, Ok(permissions("b", None))).await;
         assert_eq!(refreshed.unwrap(), "a");
@@ -289,7 +294,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_servers_delay_only_the_first_requests_and_are_asked_once() {
-        let (cache, secret) = (TokenCache::default(), Secret::new("s"));
+        let cache = TokenCache::default();
+        let secret = Secret::new("s");
         let settings = settings(DownPolicy::ExtendCache);
         resolve(&cache, DownPolicy::ExtendCache, 0, Ok(permissions("a", None))).await.unwrap();
         let began = Instant::now();
@@ -313,7 +319,8 @@ mod tests {
 
     #[tokio::test]
     async fn deleted_and_expired_tokens_are_rejected() {
-        let (cache, policy) = (TokenCache::default(), DownPolicy::ExtendCache);
+        let cache = TokenCache::default();
+        let policy = DownPolicy::ExtendCache;
         resolve(&cache, policy, 0, Ok(permissions("a", Some(10)))).await.unwrap();
         assert!(matches!(resolve(&cache, policy, 10, down()).await, Err(RpcError::Denied(_))));
         let cache = TokenCache::default();

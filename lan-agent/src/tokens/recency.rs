@@ -59,7 +59,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_lagging_server_does_not_bring_a_deleted_token_back() {
-        let (recency, secret) = (TokenRecency::default(), Secret::new("a"));
+        let recency = TokenRecency::default();
+        let secret = Secret::new("a");
         let with_age = |seconds| {
             let mut answer = Answer::plain("{}");
             answer.meta.last_contact = Duration::from_secs(seconds);

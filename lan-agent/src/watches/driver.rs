@@ -74,7 +74,8 @@ impl WatchRunner {
 
 /// Runs a watch until the agent stops.
 async fn run(agent: Arc<Agent>, watch: WatchConfig, client: CallbackClient) {
-    let (watch, client) = (Arc::new(watch), Arc::new(client));
+    let watch = Arc::new(watch);
+    let client = Arc::new(client);
     let mut progress = WatchProgress::default();
     let kind = watch.target.kind();
     loop {
@@ -109,8 +110,11 @@ async fn run_handler(
     index: u64,
     value: &Value,
 ) {
-    let (kind, handler) = (watch.target.kind(), handler_name(&watch.handler));
-    let (watch_copy, client, line) = (watch.clone(), client.clone(), format!("{value}\n"));
+    let kind = watch.target.kind();
+    let handler = handler_name(&watch.handler);
+    let watch_copy = watch.clone();
+    let client = client.clone();
+    let line = format!("{value}\n");
     let mut running_handler = tokio::spawn(async move {
         notify_handler(&watch_copy, &client, WatchEvent { index, line: &line }).await
     });

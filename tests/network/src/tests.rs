@@ -20,7 +20,8 @@ fn addr(host: u8) -> SocketAddr {
 }
 
 async fn exchange(network: &SimulatedNetwork, count: u32) -> Vec<u32> {
-    let (a, b) = (network.bind_udp(addr(1)).unwrap(), network.bind_udp(addr(2)).unwrap());
+    let a = network.bind_udp(addr(1)).unwrap();
+    let b = network.bind_udp(addr(2)).unwrap();
     for number in 0..count {
         a.send(addr(2), Bytes::copy_from_slice(&number.to_be_bytes()));
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -60,7 +61,8 @@ fn lossy_link_drops_its_share_of_packets() {
 fn one_way_cut_keeps_the_other_direction() {
     simulate(async {
         let network = SimulatedNetwork::new(4, Link::LAN);
-        let (a, b) = (network.bind_udp(addr(1)).unwrap(), network.bind_udp(addr(2)).unwrap());
+        let a = network.bind_udp(addr(1)).unwrap();
+        let b = network.bind_udp(addr(2)).unwrap();
         network.links().cut_one_way(&[addr(1).ip()], &[addr(2).ip()]);
         a.send(addr(2), Bytes::from_static(b"lost"));
         b.send(addr(1), Bytes::from_static(b"found"));
@@ -76,7 +78,8 @@ fn limited_bandwidth_delays_and_drops_packets() {
     simulate(async {
         let link = Link { bandwidth: Some(1070), ..Link::LAN };
         let network = SimulatedNetwork::new(5, link);
-        let (a, b) = (network.bind_udp(addr(1)).unwrap(), network.bind_udp(addr(2)).unwrap());
+        let a = network.bind_udp(addr(1)).unwrap();
+        let b = network.bind_udp(addr(2)).unwrap();
         let begin = Instant::now();
         for _ in 0..3 {
             a.send(addr(2), Bytes::from(vec![0; 400]));
@@ -107,7 +110,8 @@ fn dropped_socket_frees_its_address() {
 fn removed_host_neither_sends_nor_receives() {
     simulate(async {
         let network = SimulatedNetwork::new(6, Link::LAN);
-        let (old, b) = (network.bind_udp(addr(1)).unwrap(), network.bind_udp(addr(2)).unwrap());
+        let old = network.bind_udp(addr(1)).unwrap();
+        let b = network.bind_udp(addr(2)).unwrap();
         network.remove_host(addr(1).ip());
         let new = network.bind_udp(addr(1)).unwrap();
         old.send(addr(2), Bytes::from_static(b"old"));
@@ -160,7 +164,8 @@ async fn transfer(seed: u64, link: Link, len: u32) -> Duration {
     let (mut client, mut server) = connect(&network, TCP).await;
     network.links().default = link;
     let sent: Vec<u8> = (0..len / 4).flat_map(u32::to_be_bytes).collect();
-    let (mut received, began) = (Vec::new(), Instant::now());
+    let mut received = Vec::new();
+    let began = Instant::now();
     let write = async {
         client.write_all(&sent).await.unwrap();
         drop(client);

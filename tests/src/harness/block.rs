@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn claimed_blocks_are_distinct() {
-        let (one, other) = (Block::claim(), Block::claim());
+        let one = Block::claim();
+        let other = Block::claim();
         assert_ne!(one.host(1), other.host(1));
     }
 }

@@ -330,7 +330,8 @@ impl Cluster {
     /// Waits until an agent sees all members of its datacenter alive, and a server all servers of
     /// all datacenters.
     async fn sees_all_members(&self, index: usize) {
-        let (agent, dc) = (&self.agents[index], self.dc(index));
+        let agent = &self.agents[index];
+        let dc = self.dc(index);
         let indexes = [self.servers(&dc), self.clients(&dc)].concat();
         let mut expected =
             vec![("", indexes.iter().map(|p| self.agents[*p].name.clone()).collect())];
@@ -433,7 +434,8 @@ pub fn issue(
     std::fs::create_dir_all(dir).expect("could not create a directory");
     let mut subject = CertificateSubject::new(identity);
     subject.sans.push(San::Ip(host));
-    let (cert, key) = (dir.join("cert.pem"), dir.join("key.pem"));
+    let cert = dir.join("cert.pem");
+    let key = dir.join("key.pem");
     let issued = authority
         .issue(&subject, WallClock::System.now(), CERTIFICATE_DAYS)
         .expect("a certificate");

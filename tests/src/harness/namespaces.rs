@@ -84,7 +84,8 @@ impl Namespaces {
         lines.extend(up.map(|device| format!("link set {device} up")));
         batch(Some(MANAGEMENT), &lines)?;
         for number in 1..=hosts {
-            let (lan, management) = (namespaces.lan(number), namespaces.management(number));
+            let lan = namespaces.lan(number);
+            let management = namespaces.management(number);
             let mut lines = vec![
                 format!("addr add {lan}/24 dev lan"),
                 format!("addr add {management}/24 dev mgmt"),

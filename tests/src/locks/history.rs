@@ -229,7 +229,8 @@ mod tests {
     #[test]
     fn session_may_end_early_if_destroyed_or_bound_to_a_node() {
         let history = LockHistory::default();
-        let (destroyed, bound) = (session(&history, false), session(&history, true));
+        let destroyed = session(&history, false);
+        let bound = session(&history, true);
         history.destroying(destroyed, at(3));
         for session in [destroyed, bound] {
             history.session_ended(session, at(4));
@@ -241,7 +242,8 @@ mod tests {
     fn lock_of_another_session_before_twice_the_ttl_is_a_violation() {
         for (acquired_at, valid) in [(20, false), (22, true)] {
             let history = LockHistory::default();
-            let (one, other) = (session(&history, false), session(&history, true));
+            let one = session(&history, false);
+            let other = session(&history, true);
             let acquire = |session, now, fence| {
                 let call = history.begin(0, "key", LockOp::Acquire(session), at(now));
                 call.complete(LockOutcome::Acquired(fence), at(now));

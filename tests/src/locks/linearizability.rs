@@ -265,7 +265,8 @@ impl LockModel {
     /// Whether a call can still come after the next one. Fencing numbers never decrease, and former
     /// holders and ended sessions do not return.
     fn may_follow(&self, index: usize, next: usize, state: &LockState) -> bool {
-        let (call, next) = (&self.calls[index], &self.calls[next]);
+        let call = &self.calls[index];
+        let next = &self.calls[next];
         // Equal calls without an answer are interchangeable.
         if call.outcome == LockOutcome::Unknown {
             return next.outcome != LockOutcome::Unknown

@@ -80,7 +80,8 @@ mod tests {
     #[test]
     fn former_holder_cannot_write_after_a_later_one() {
         let storage = FencedStorage::default();
-        let (former, later) = (holder(0, 5, 1), holder(1, 9, 2));
+        let former = holder(0, 5, 1);
+        let later = holder(1, 9, 2);
         assert!([former, later, later].iter().all(|author| storage.write("key", *author)));
         assert!(!storage.write("key", former));
         assert!(storage.write("other", former));
@@ -91,7 +92,8 @@ mod tests {
     fn wrong_fencing_numbers_are_a_violation() {
         for fence in [4, 5] {
             let storage = FencedStorage::default();
-            let (former, later) = (holder(0, 5, 1), holder(1, fence, 2));
+            let former = holder(0, 5, 1);
+            let later = holder(1, fence, 2);
             storage.write("key", later);
             storage.write("key", former);
             assert!(storage.check().is_err(), "fence {fence}");

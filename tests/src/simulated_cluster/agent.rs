@@ -33,7 +33,8 @@ impl SimulatedCluster {
     ///
     /// If the node does not run.
     pub fn start_agent(&mut self, number: usize, meta: StrMap) -> Arc<Agent> {
-        let (me, seed) = (self.profile(number), self.rng.random());
+        let me = self.profile(number);
+        let seed = self.rng.random();
         let agent = self.new_agent(number, me, meta, ClientFailover::LookupsAndCatalog, seed);
         self.enter(number, || {
             tokio::spawn(anti_entropy::run(agent.clone(), seed));
@@ -104,7 +105,8 @@ impl SimulatedCluster {
         let (pool, client) = self.pool(number).zip(self.client(number)).expect("the node runs");
         self.enter(number, || {
             let local = LocalServices::new(local, None, Arc::new(NoChecks));
-            let (process, stop) = (Default::default(), CancellationToken::new());
+            let process = Default::default();
+            let stop = CancellationToken::new();
             Agent::new(config, Value::Null, pool, client, local, process, stop)
         })
     }

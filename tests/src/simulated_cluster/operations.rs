@@ -96,7 +96,8 @@ impl SimulatedCluster {
     /// Sends a request to a node, and runs until it is answered.
     pub fn request(&mut self, number: usize, operation: Operation) -> Result<Answer, RpcError> {
         let stopped = || RpcError::Disconnected(format!("node {number} does not run"));
-        let (client, id) = (self.client(number).ok_or_else(stopped)?, self.rng.random());
+        let client = self.client(number).ok_or_else(stopped)?;
+        let id = self.rng.random();
         let call = async move {
             client.call(rpc_request(Uuid::from_u128(id), REQUEST_TIMEOUT, operation)).await
         };

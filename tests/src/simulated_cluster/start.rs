@@ -178,7 +178,8 @@ impl NodeStart {
         };
         let dispatch = Dispatcher::new(context, features);
         let search = self.cluster_search(&link, &pool, federation.as_ref());
-        let (agreement, tasks) = (BootstrapAgreement::new(search), self.leader_config(autopilot));
+        let agreement = BootstrapAgreement::new(search);
+        let tasks = self.leader_config(autopilot);
         let expect = tasks.expect;
         let tasks = LeaderTasks::new(tasks, &raft, (&pool, federation.as_ref()), &link, &agreement);
         tokio::spawn(tasks.run());
@@ -240,7 +241,8 @@ impl NodeStart {
         failover: Arc<Failover>,
         requests: mpsc::Receiver<PromotionRequest>,
     ) {
-        let (dispatch, seed) = (&server.dispatch, self.seed);
+        let dispatch = &server.dispatch;
+        let seed = self.seed;
         let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
         tokio::spawn(FailoverRecorder::new(failover, server.raft.clone()).run());
         let coordinator = DrainCoordinator {
@@ -250,11 +252,13 @@ impl NodeStart {
         };
         tokio::spawn(coordinator.run());
         tokio::spawn(SignalRecorder::new(dispatch.failover.clone()).run());
-        let ((context, client), mirrors) = (parts(), dispatch.mirrors().clone());
+        let (context, client) = parts();
+        let mirrors = dispatch.mirrors().clone();
         tokio::spawn(
             MirrorPuller { mirrors, context, client, federation: federation.clone(), seed }.run(),
         );
-        let ((context, client), status) = (parts(), ReplicationStatus::new(false));
+        let (context, client) = parts();
+        let status = ReplicationStatus::new(false);
         tokio::spawn(RecordReplicator { context, client, bootstrap: Vec::new(), status }.run());
         let (context, client) = parts();
         tokio::spawn(PromotionTask { context, client, federation, requests }.run());

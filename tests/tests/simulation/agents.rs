@@ -60,7 +60,8 @@ fn rack(number: &str) -> StrMap {
 
 /// Registers a service at the last node, and waits until the catalog has it.
 fn register(cluster: &mut SimulatedCluster, agent: &Agent, service: &Value) {
-    let (local, service) = (agent.local.clone(), definition::service(service).unwrap());
+    let local = agent.local.clone();
+    let service = definition::service(service).unwrap();
     let register = async move { local.register(service, DefinitionSource::Api, false) };
     cluster.complete(cluster.len() - 1, register).unwrap().unwrap();
     cluster.run_until(START_MAX, "the service is synchronised", |cluster| {
@@ -89,7 +90,9 @@ fn agent_repairs_changed_catalog_entries() {
         let name = agent.config.me.name.as_str();
         let node = CatalogNode { name: name.into(), ..CatalogNode::default() };
         let service = |id: &str, name: &str| {
-            let (id, name, tags) = (id.into(), name.into(), ["evil".into()].into());
+            let id = id.into();
+            let name = name.into();
+            let tags = ["evil".into()].into();
             Some(CatalogService { id, name, tags, port: 666, ..CatalogService::default() })
         };
         let check = |id: &str, service_id: &str| HealthCheck {
@@ -166,11 +169,15 @@ fn link_that_flaps_fails_no_stale_read_and_does_not_delay_the_recovery() {
         let (mut cluster, agent) = start(seed, AGENT);
         let is_connected =
             |_: &SimulatedCluster| agent.rpc_client.server_status().borrow().is_connected();
-        let (servers, own) = ([0, 1, 2].map(|it| cluster.host(it)), [cluster.host(AGENT)]);
+        let servers = [0, 1, 2].map(|it| cluster.host(it));
+        let own = [cluster.host(AGENT)];
         let packets_before = idle_packets(&mut cluster);
-        let (results, stop) = (Arc::new(Mutex::new(Vec::new())), agent.stopping().child_token());
+        let results = Arc::new(Mutex::new(Vec::new()));
+        let stop = agent.stopping().child_token();
         for cached in [None, Some(CacheControl::default())] {
-            let (agent, results, stop) = (agent.clone(), results.clone(), stop.clone());
+            let agent = agent.clone();
+            let results = results.clone();
+            let stop = stop.clone();
             cluster.spawn(AGENT, async move {
                 while !stop.is_cancelled() {
                     let result = look_up(&agent, cached).await;

@@ -39,7 +39,8 @@ impl Clients {
     }
 
     pub(super) fn workload(&self, seed: u64) -> NodeWorkload {
-        let (keys, tree) = (self.keys.clone(), self.tree.clone());
+        let keys = self.keys.clone();
+        let tree = self.tree.clone();
         Arc::new(move |node: usize, starts: u64, rpc: Arc<dyn RpcClient>, clock: Clock| {
             let [keys_id, writer_id, watcher_id] =
                 [0, 1, 2].map(|kind: u64| kind << 48 | (node as u64) << 32 | starts);
@@ -61,7 +62,9 @@ impl Clients {
             nodes.iter().all(|node| cluster.client(*node).is_some())
         });
         let serve = |node: &usize| {
-            let (node, store, record) = (*node, new_store(cluster, *node), self.keys.clone());
+            let node = *node;
+            let store = new_store(cluster, node);
+            let record = self.keys.clone();
             cluster.spawn(node, async move {
                 let options = ReadOptions { consistency: Consistency::Consistent, blocking: None };
                 for key in record.keys() {
@@ -89,7 +92,8 @@ impl Clients {
         cluster.run(Duration::from_millis(500));
         let nodes = cluster.active_nodes();
         for change in [ItemChange::Set("last"), ItemChange::Delete("last")] {
-            let (node, tree) = (nodes[0], self.tree.clone());
+            let node = nodes[0];
+            let tree = self.tree.clone();
             let store = new_store(cluster, node);
             let changed =
                 cluster.spawn(node, async move { tree.change(node, &store, change).await });

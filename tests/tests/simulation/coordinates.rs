@@ -126,9 +126,11 @@ impl CoordinateSimulation {
     /// Returns how often the estimates identify the nearer of two agents, from 0 to 1. Only uses
     /// agents whose true distances differ by more than 50 %.
     fn order_accuracy(&self) -> f64 {
-        let (mut correct, mut all) = (0, 0);
+        let mut correct = 0;
+        let mut all = 0;
         for one in 0..AGENTS {
-            let (a, b) = ((one + 1) % AGENTS, (one + 5) % AGENTS);
+            let a = (one + 1) % AGENTS;
+            let b = (one + 5) % AGENTS;
             let actual = |other: usize| self.positions[one].rtt(&self.positions[other]);
             let estimate = |other: usize| {
                 self.agents[one].coordinate().distance(self.agents[other].coordinate())
@@ -150,7 +152,8 @@ fn coordinates_of_300_agents_converge_within_minutes() {
         simulation.run(Duration::from_secs(180));
         let sent = simulation.links.trace().sent;
         let errors = simulation.errors();
-        let (median, p95) = (errors[errors.len() / 2], errors[errors.len() * 95 / 100]);
+        let median = errors[errors.len() / 2];
+        let p95 = errors[errors.len() * 95 / 100];
         let accuracy = simulation.order_accuracy();
         println!(
             "seed {seed}: relative error {median:.3} (median), {p95:.3} (95 %); \

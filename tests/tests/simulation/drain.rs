@@ -37,7 +37,8 @@ fn start(dc: usize, practice: bool) -> Operation {
 
 /// Sends a random request of an operator to a random datacenter. It may fail for many reasons.
 fn act(simulation: &mut FailoverSimulation) {
-    let (dc, by) = (simulation.random_datacenter(), simulation.random_datacenter());
+    let dc = simulation.random_datacenter();
+    let by = simulation.random_datacenter();
     let change = |change| Operation::Drain(DrainRequest { dc: datacenter_name(dc), change });
     let operation = match simulation.rng.random_range(0..12) {
         0 => start(dc, simulation.rng.random()),
@@ -83,7 +84,8 @@ fn every_drain_ends_and_no_lookup_is_empty() {
         let mut simulation = FailoverSimulation::new(seed, seeds::size(seed, i64::MAX, 20));
         simulation.check_healthy();
         let begin = simulation.cluster.now();
-        let (drained, by) = (simulation.random_datacenter(), simulation.random_datacenter());
+        let drained = simulation.random_datacenter();
+        let by = simulation.random_datacenter();
         let practice = simulation.rng.random();
         let answer = simulation.ask(by, start(drained, practice));
         assert_eq!(answer["Drain"]["State"], "planned", "{answer}");

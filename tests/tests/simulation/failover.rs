@@ -91,11 +91,13 @@ impl FailoverSimulation {
         };
         let mode = Arc::new(Mutex::new(WriterMode::Stable(vec![INSTANCES; dcs])));
         let history = LookupHistory::default();
-        let (shared, record) = (mode.clone(), history.clone());
+        let shared = mode.clone();
+        let record = history.clone();
         let workload = move |node: usize, starts: u64, client: Arc<dyn RpcClient>, clock: Clock| {
             let client =
                 NodeClient { node, client, clock, id: seed << 40 | (node as u64) << 32 | starts };
-            let (mode, history) = (shared.clone(), record.clone());
+            let mode = shared.clone();
+            let history = record.clone();
             Box::pin(async move {
                 tokio::join!(client.run_writer(&mode, &history), client.run_reader(&history));
             }) as _
@@ -173,7 +175,8 @@ impl FailoverSimulation {
         let changes = self.history.availability_changes(&datacenter_name(unstable));
         let others: Vec<_> = (0..self.cluster.len()).map(|dc| (dc != unstable).into()).collect();
         let fallback = vec![datacenter_name(self.expected_datacenter(unstable, &others))];
-        let (mut before, mut returns) = (None, 0);
+        let mut before = None;
+        let mut returns = 0;
         for lookup in self.history.lookups_since(begin) {
             if lookup.node != unstable {
                 assert_eq!(
@@ -221,8 +224,10 @@ impl FailoverSimulation {
     pub(super) fn disturb(&mut self, time: Duration, mut act: impl FnMut(&mut Self)) {
         let end = self.cluster.now() + time;
         while self.cluster.now() < end {
-            let (one, other) = (self.random_datacenter(), self.random_datacenter());
-            let (from, to) = ([self.cluster.host(one)], [self.cluster.host(other)]);
+            let one = self.random_datacenter();
+            let other = self.random_datacenter();
+            let from = [self.cluster.host(one)];
+            let to = [self.cluster.host(other)];
             match self.rng.random_range(0..8) {
                 0 | 1 if one != other => self.cluster.network.links().cut(&from, &to),
                 2 if one != other => self.cluster.network.links().cut_one_way(&from, &to),
@@ -422,7 +427,8 @@ fn lookups_return_only_passing_instances_and_match_failover_explain() {
         let passing: Vec<_> =
             all.iter().map(|_| simulation.rng.random_range(0..=INSTANCES)).collect();
         simulation.check_stable(&passing, &all);
-        let (server, lost) = (simulation.random_datacenter(), simulation.random_datacenter());
+        let server = simulation.random_datacenter();
+        let lost = simulation.random_datacenter();
         let prediction = simulation.explain(server, &[lost]);
         let now = prediction.iter().map(|(dc, [now, _])| (dc.clone(), now.clone()));
         assert_eq!(now.collect::<BTreeMap<_, _>>(), simulation.last_answers(&all));

@@ -68,8 +68,8 @@ async fn measure_detection(
                 let at = Instant::now();
                 let result = request.await;
                 let error = result.expect_err("a lost datacenter cannot answer");
-                let (took, bound) =
-                    (at.elapsed(), if detected { FAIL_FAST_MAX } else { REQUEST_MAX });
+                let took = at.elapsed();
+                let bound = if detected { FAIL_FAST_MAX } else { REQUEST_MAX };
                 assert!(
                     took <= bound,
                     "{from:?} waited {took:?}, loss detected: {detected}: {error}"
@@ -192,7 +192,8 @@ fn five_datacenters_agree_on_membership_after_faults_stop() {
             for _ in 0..4 {
                 let server =
                     ServerId { dc: rng.random_range(1..=5), number: rng.random_range(2..=3) };
-                let (one, other) = (rng.random_range(1..=5), rng.random_range(1..=5));
+                let one = rng.random_range(1..=5);
+                let other = rng.random_range(1..=5);
                 federation.kill(server);
                 if rng.random_bool(0.5) {
                     federation.network.links().cut(&federation.hosts(one), &federation.hosts(other))

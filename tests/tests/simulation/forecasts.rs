@@ -119,7 +119,8 @@ fn random_instances(rng: &mut SmallRng, dc: usize) -> Vec<Registration> {
             connect_native: name == "db",
             ..Default::default()
         });
-        let (id, service_id) = ("up".into(), name.into());
+        let id = "up".into();
+        let service_id = name.into();
         registration.checks =
             vec![HealthCheck { id, name: "up".into(), service_id, status, ..Default::default() }];
         rng.random_bool(0.7).then_some(registration)
@@ -140,7 +141,8 @@ impl Federation {
     fn generate(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let count = rng.random_range(2..=seeds::size(seed, 3, 5));
-        let (policy, credentials) = (random_policy(&mut rng, count), super::credentials());
+        let policy = random_policy(&mut rng, count);
+        let credentials = super::credentials();
         let idle = Arc::new(|_, _, _, _| Box::pin(std::future::pending()) as _);
         let mut cluster =
             SimulatedCluster::federated(credentials, count, policy, rng.random(), idle);
@@ -231,7 +233,8 @@ impl Federation {
         let overrides = ["nowhere", "capacity", "primary"].map(str::to_owned).to_vec();
         let expires = Some(Duration::from_secs(3600));
         let change = DrainChange::Start(DrainOptions { expires, overrides, ..Default::default() });
-        let (by, dc) = (self.random_datacenter(), datacenter_name(self.target));
+        let by = self.random_datacenter();
+        let dc = datacenter_name(self.target);
         let answer = self.ask(by, Operation::Drain(DrainRequest { dc, change }));
         assert!(answer["Drain"].is_object(), "{answer}");
         texts(list(&answer["Objections"]).iter().filter(|it| it["Rule"] == "nowhere"), "/Subject")
@@ -287,9 +290,11 @@ fn of_working(mut after: Facts, before: &Facts) -> Facts {
 fn readiness_and_explain_predict_a_loss() {
     for seed in seeds::of(0..3) {
         let mut federation = Federation::generate(seed);
-        let (before, report) = (federation.look_up(), federation.explain());
+        let before = federation.look_up();
+        let report = federation.explain();
         check_forecast(federation.gateway_mode, &report, "/Now", &before);
-        let (by, dc) = (federation.random_datacenter(), Some(datacenter_name(federation.target)));
+        let by = federation.random_datacenter();
+        let dc = Some(datacenter_name(federation.target));
         let readiness = federation.ask(by, Operation::Readiness { dc });
 
         federation.cluster.retire(federation.target);
@@ -302,7 +307,8 @@ fn readiness_and_explain_predict_a_loss() {
         let (only_there, used): (Vec<_>, Vec<_>) = findings.partition(|it| it["Text"] == unused);
         let failed = services(&after, BTreeSet::is_empty);
         // Prepared queries may use such a service.
-        let (used, only_there) = (texts(used, "/Subject"), texts(only_there, "/Subject"));
+        let used = texts(used, "/Subject");
+        let only_there = texts(only_there, "/Subject");
         assert!(used.is_subset(&failed), "{failed:?} {readiness:#}");
         assert!((&failed - &used).is_subset(&only_there), "{failed:?} {readiness:#}");
         assert_eq!(readiness[0]["Ready"] == "yes", failed.is_empty() && only_there.is_empty());
@@ -313,10 +319,12 @@ fn readiness_and_explain_predict_a_loss() {
 fn a_datacenter_is_drained_when_it_answers_nothing() {
     for seed in seeds::of(0..3) {
         let mut federation = Federation::generate(seed);
-        let (before, report) = (federation.look_up(), federation.explain());
+        let before = federation.look_up();
+        let report = federation.explain();
         let objections = federation.drain();
         federation.cluster.run(SETTLING_TIME);
-        let (drained, name) = (of_working(federation.look_up(), &before), federation.target_name());
+        let drained = of_working(federation.look_up(), &before);
+        let name = federation.target_name();
         check_forecast(federation.gateway_mode, &report, "/Drained/Instances", &drained);
         let staying = services(&drained, |datacenters| datacenters.contains(&name));
         assert_eq!(objections, staying);

@@ -50,7 +50,8 @@ fn freeze_each_server(seed: u64) {
         SimulatedCluster::new(super::credentials(), SERVERS, 1, seed, Arc::new(no_workload));
     cluster.apply_faults(&ActiveFaults::default());
     cluster.run(SETTLE_TIME);
-    let (done, failures) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let done = Arc::new(AtomicUsize::new(0));
+    let failures = Arc::new(AtomicUsize::new(0));
     // One of them is the server that the agent uses.
     for server in 0..SERVERS {
         cluster.apply_faults(&ActiveFaults { frozen: [server].into(), ..ActiveFaults::default() });

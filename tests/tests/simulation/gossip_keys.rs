@@ -99,7 +99,8 @@ impl Rotation {
     /// Sends a request to a node until it succeeds.
     fn request(&mut self, node: usize, request: KeyringRequest) -> Bytes {
         let answer = Arc::new(OnceLock::new());
-        let (client, received) = (self.cluster.client(node).unwrap(), answer.clone());
+        let client = self.cluster.client(node).unwrap();
+        let received = answer.clone();
         let what = format!("{request:?}");
         self.cluster.spawn(node, async move {
             while received.get().is_none() {

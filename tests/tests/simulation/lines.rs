@@ -146,10 +146,8 @@ fn a_probe_measures_the_line() {
 fn a_probe_does_not_rely_on_the_open_link_and_does_not_disturb_it() {
     simulate(async {
         let federation = two_datacenters(1, 1).await;
-        let (link, target) = (
-            federation.server(A1).link(),
-            LinkTarget::server(&datacenter(2), &B1.name(), B1.addr()),
-        );
+        let link = federation.server(A1).link();
+        let target = LinkTarget::server(&datacenter(2), &B1.name(), B1.addr());
         let probe = || link.probe_udp(&target, Instant::now() + 9 * SECOND);
         let links = || [A1, B1].map(|id| federation.server(id).link().paths()[0].state.clone());
         let before = links();
@@ -196,7 +194,8 @@ fn a_long_answer_crosses_a_thin_line_once_and_lets_short_ones_pass() {
                     .unwrap();
             }
             cluster.network.links().default = Link { bandwidth: Some(rate), queue, ..Link::WAN };
-            let (client, began) = (cluster.client(0).unwrap(), cluster.now());
+            let client = cluster.client(0).unwrap();
+            let began = cluster.now();
             let sent_before = cluster.network.links().traffic(8302).bytes;
             let long = cluster.spawn(
                 0,
@@ -208,7 +207,8 @@ fn a_long_answer_crosses_a_thin_line_once_and_lets_short_ones_pass() {
             );
             let mut times = Vec::new();
             while long.lock().is_none() {
-                let (asked, id) = (cluster.now(), times.len() as u128 + 1);
+                let asked = cluster.now();
+                let id = times.len() as u128 + 1;
                 cluster
                     .complete(0, ask_dc2(client.clone(), id, Operation::StatusPeers))
                     .unwrap()

@@ -88,7 +88,8 @@ fn run_schedule(seed: u64) {
     });
     cluster.run_until(SESSION_END_MAX, "all sessions end", |cluster| sessions(cluster) == Some(0));
     workload.check();
-    let (acquired, rejected) = (workload.acquired(), workload.rejected());
+    let acquired = workload.acquired();
+    let rejected = workload.rejected();
     println!(
         "seed {seed}: {acquired} locks acquired, {rejected} writes of former holders rejected"
     );

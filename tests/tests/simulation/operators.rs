@@ -182,7 +182,8 @@ impl Operator {
         self.cluster.run(Duration::from_secs(2));
         self.cluster.switch_off(server);
         self.cluster.replace_disk(server, older);
-        let (key, value) = (format!("reverted-{:?}", self.cluster.now()), Bytes::new());
+        let key = format!("reverted-{:?}", self.cluster.now());
+        let value = Bytes::new();
         self.repeat(Operation::Write(RecordWrite::KvPut {
             key: key.clone(),
             value,
@@ -271,7 +272,8 @@ impl Operator {
         }));
         self.during_faults(|operator| {
             operator.repeat_with(|operator| {
-                let (id, mut parts) = (Uuid::from_u128(operator.rng.random()), 0);
+                let id = Uuid::from_u128(operator.rng.random());
+                let mut parts = 0;
                 for data in snapshot.chunks(snapshot.len().div_ceil(3)) {
                     let data = Bytes::copy_from_slice(data).into();
                     let upload = SnapshotRequest::Upload { id, part: parts, data };

@@ -140,8 +140,8 @@ async fn write_entries(
 impl PrimarySimulation {
     fn new(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (history, writing) =
-            (Arc::new(Mutex::new(WriteHistory::default())), Arc::new(AtomicBool::new(false)));
+        let history = Arc::new(Mutex::new(WriteHistory::default()));
+        let writing = Arc::new(AtomicBool::new(false));
         let shared = (history.clone(), writing.clone());
         let workload = move |node: usize, starts: u64, client: Arc<dyn RpcClient>, _: Clock| {
             let (history, writing) = shared.clone();
@@ -175,7 +175,8 @@ impl PrimarySimulation {
         });
         self.requests += 1;
         let id = Uuid::from_u64_pair(u64::MAX, self.requests);
-        let (client, answer) = (self.cluster.client(node).unwrap(), Arc::new(Mutex::new(None)));
+        let client = self.cluster.client(node).unwrap();
+        let answer = Arc::new(Mutex::new(None));
         let slot = answer.clone();
         self.cluster.spawn(node, async move {
             let response = call(&*client, dc, operation, id).await;
@@ -238,7 +239,8 @@ impl PrimarySimulation {
 
     /// Checks that every acknowledged entry exists.
     fn check_acknowledged(&self) {
-        let (entries, history) = (self.entries(0).unwrap(), self.history.lock());
+        let entries = self.entries(0).unwrap();
+        let history = self.history.lock();
         let missing: Vec<_> =
             history.written.iter().filter(|name| !entries.contains_key(*name)).collect();
         assert!(missing.is_empty(), "acknowledged entries disappeared: {missing:?}");
@@ -253,9 +255,10 @@ impl PrimarySimulation {
     fn inject_faults(&mut self, time: Duration) {
         let end = self.cluster.now() + time;
         while self.cluster.now() < end {
-            let (one, other) =
-                (self.rng.random_range(0..DATACENTERS), self.rng.random_range(0..DATACENTERS));
-            let (from, to) = ([self.cluster.host(one)], [self.cluster.host(other)]);
+            let one = self.rng.random_range(0..DATACENTERS);
+            let other = self.rng.random_range(0..DATACENTERS);
+            let from = [self.cluster.host(one)];
+            let to = [self.cluster.host(other)];
             match self.rng.random_range(0..10) {
                 0 | 1 if one != other => self.cluster.network.links().cut(&from, &to),
                 2 if one != other => self.cluster.network.links().cut_one_way(&from, &to),

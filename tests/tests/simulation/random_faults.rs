@@ -98,7 +98,8 @@ fn three_servers_stay_linearizable_on_bad_lines() {
 fn same_seed_gives_same_packets_and_history() {
     let mut hashes = BTreeSet::new();
     for seed in seeds::of(1000..1002) {
-        let (one, other) = (run_schedule(seed, 3, &KINDS), run_schedule(seed, 3, &KINDS));
+        let one = run_schedule(seed, 3, &KINDS);
+        let other = run_schedule(seed, 3, &KINDS);
         assert_eq!(one.1, other.1, "seed {seed}: the histories differ");
         assert_eq!(one.0, other.0, "seed {seed}: the packets differ");
         let new = hashes.insert(one.0.hash);

@@ -123,10 +123,8 @@ impl LineSimulation {
     }
 
     fn start_long_read(&mut self) {
-        let (client, list) = (
-            self.cluster.client(LOCAL).unwrap(),
-            Operation::Read(RecordRead::KvList { prefix: "long/".into() }),
-        );
+        let client = self.cluster.client(LOCAL).unwrap();
+        let list = Operation::Read(RecordRead::KvList { prefix: "long/".into() });
         self.long_read = Some(self.cluster.spawn(LOCAL, ask_dc2(client, self.rng.random(), list)));
     }
 
@@ -167,12 +165,15 @@ impl LineSimulation {
         self.cluster.run(self.rng.random_range(Duration::ZERO..10 * SECOND));
         self.change_data();
         self.start_long_read();
-        let (began, arrival_max) = (self.cluster.now(), arrival_max(&link));
+        let began = self.cluster.now();
+        let arrival_max = arrival_max(&link);
         let mut unreported = 0;
         loop {
             self.cluster.run(SECOND);
-            let (error, elapsed) = (self.poll_long_read(), self.cluster.now() - began);
-            let (is_mirrored, status) = (self.is_mirrored(), self.status());
+            let error = self.poll_long_read();
+            let elapsed = self.cluster.now() - began;
+            let is_mirrored = self.is_mirrored();
+            let status = self.status();
             if is_mirrored && self.long_read.is_none() {
                 return println!("everything has arrived after {elapsed:?}");
             }
@@ -193,7 +194,8 @@ impl LineSimulation {
         self.cluster.network.links().default = Link::WAN;
         let end = self.cluster.now() + RECOVERY_MAX;
         loop {
-            let (error, status) = (self.poll_long_read(), self.status());
+            let error = self.poll_long_read();
+            let status = self.status();
             if self.long_read.is_none() && status["Health"] == "healthy" && self.is_mirrored() {
                 return;
             }

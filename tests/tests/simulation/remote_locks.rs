@@ -47,7 +47,8 @@ impl Contender {
     /// Creates a session in dc1 that only ends after twice its TTL.
     fn new(cluster: &mut SimulatedCluster, node: usize, number: SessionNumber) -> Self {
         cluster.run_until(START_MAX, "the server runs", |cluster| cluster.client(node).is_some());
-        let (client, clock) = (cluster.client(node).unwrap(), cluster.clock(node).unwrap());
+        let client = cluster.client(node).unwrap();
+        let clock = cluster.clock(node).unwrap();
         let store = RpcStore::new(client, number as u64, clock);
         let (store, name) = match node {
             LOCAL => (store, "server-1"),
@@ -62,7 +63,8 @@ impl Contender {
             checks_node: false,
         };
         let session = retry(cluster, |cluster| {
-            let (store, request) = (store.clone(), request.clone());
+            let store = store.clone();
+            let request = request.clone();
             cluster.complete(node, async move { store.create_session(&request).await }).unwrap()
         });
         Self { node, store, session, number }
@@ -70,7 +72,8 @@ impl Contender {
 
     /// Returns whether the session still exists.
     fn renew(&self, cluster: &mut SimulatedCluster) -> Result<bool, RequestFailure> {
-        let (store, session) = (self.store.clone(), self.session.clone());
+        let store = self.store.clone();
+        let session = self.session.clone();
         cluster.complete(self.node, async move { store.renew_session(&session).await }).unwrap()
     }
 
@@ -79,7 +82,8 @@ impl Contender {
         &self,
         cluster: &mut SimulatedCluster,
     ) -> Result<Option<LockHolder>, RequestFailure> {
-        let (store, session) = (self.store.clone(), self.session.clone());
+        let store = self.store.clone();
+        let session = self.session.clone();
         let requested_at = cluster.now();
         let acquire = async move { store.acquire(KEY, &session).await };
         match cluster.complete(self.node, acquire).unwrap()? {
@@ -140,7 +144,8 @@ fn retry<T>(
 #[test]
 fn remote_holder_loses_its_lock_after_twice_its_ttl_without_wan() {
     for seed in seeds::of(0..1) {
-        let (mut cluster, storage) = (start(seed), FencedStorage::default());
+        let mut cluster = start(seed);
+        let storage = FencedStorage::default();
         let remote = Contender::new(&mut cluster, REMOTE, 0);
         let local = Contender::new(&mut cluster, LOCAL, 1);
         let before = remote.acquire(&mut cluster).unwrap().unwrap();

@@ -115,9 +115,12 @@ impl Federation {
         registration.node.address =
             Ipv4Addr::new(10, 99, dc as u8, number as u8).to_string().into();
         let weights = Weights { passing: self.weights[dc][number], warning: 1 };
-        let (id, name) = ("web".into(), "web".into());
+        let id = "web".into();
+        let name = "web".into();
         registration.service = Some(CatalogService { id, name, weights, ..Default::default() });
-        let (id, name, service_id) = ("up".into(), "up".into(), "web".into());
+        let id = "up".into();
+        let name = "up".into();
+        let service_id = "web".into();
         registration.checks =
             vec![HealthCheck { id, name, service_id, status, ..Default::default() }];
         self.ask(dc, Operation::Write(RecordWrite::Register(Arc::new(registration))));
@@ -155,7 +158,8 @@ impl Federation {
     }
 
     fn drain(&mut self, over: Duration) {
-        let (expires, overrides) = (Some(Duration::from_secs(3600)), vec!["primary".to_owned()]);
+        let expires = Some(Duration::from_secs(3600));
+        let overrides = vec!["primary".to_owned()];
         let options = DrainOptions { over, expires, overrides, ..Default::default() };
         self.change_drain(DrainChange::Start(options));
     }
@@ -163,14 +167,16 @@ impl Federation {
     /// Returns the shares that the documentation promises if dc1 keeps this part of its usual lookups.
     fn promised(&self, kept: f64) -> Shares {
         let local = kept * if self.policy.weights.is_empty() { 1.0 } else { 0.9 };
-        let (second, third) = (sum(&self.weights[1]), sum(&self.weights[2]));
+        let second = sum(&self.weights[1]);
+        let third = sum(&self.weights[2]);
         let of_third = if self.policy.by_capacity { third / (second + third) } else { 0.0 };
         [local, (1.0 - local) * (1.0 - of_third), (1.0 - local) * of_third]
     }
 
     /// Returns the part of its lookups that dc1 keeps with its failed instances.
     fn kept(&self) -> f64 {
-        let (all, healthy) = (&self.weights[0], &self.weights[0][self.failed..]);
+        let all = &self.weights[0];
+        let healthy = &self.weights[0][self.failed..];
         match &self.policy {
             policy if policy.spill => healthy.len() as f64 / 8.0,
             policy if policy.by_capacity || !policy.weights.is_empty() => {
@@ -288,7 +294,8 @@ fn a_drain_pauses_while_a_rule_would_refuse_it() {
         let mut registration = Registration::default();
         (registration.node.name, registration.node.address) =
             ("host99".into(), "10.99.0.99".into());
-        let (id, name) = ("batch".into(), "batch".into());
+        let id = "batch".into();
+        let name = "batch".into();
         registration.service = Some(CatalogService { id, name, ..Default::default() });
         federation.ask(0, Operation::Write(RecordWrite::Register(Arc::new(registration))));
         let status_after = |federation: &mut Federation| {

@@ -56,7 +56,8 @@ impl Federation {
                 let mut registration = Registration::default();
                 registration.node.name = format!("host{number}").into();
                 registration.node.address = format!("10.99.{dc}.{number}").into();
-                let (id, name) = ((*name).into(), (*name).into());
+                let id = (*name).into();
+                let name = (*name).into();
                 registration.service =
                     Some(CatalogService { id, name, port: 80, ..Default::default() });
                 cluster
@@ -64,7 +65,8 @@ impl Federation {
                     .unwrap();
             }
         }
-        let (services, errors) = (services.to_vec(), [0; DATACENTERS]);
+        let services = services.to_vec();
+        let errors = [0; DATACENTERS];
         let mut federation =
             Self { cluster, services, blocked: Vec::new(), results: BTreeMap::new(), errors };
         federation.run(2);
@@ -96,7 +98,8 @@ impl Federation {
             let mut upstreams = Vec::new();
             for service in self.services.clone() {
                 for (dc, share) in self.shares(service).into_iter().enumerate() {
-                    let (requests, errors) = (100 * share, share * self.errors[dc]);
+                    let requests = 100 * share;
+                    let errors = share * self.errors[dc];
                     let counts = RequestCounts { requests, errors, ..RequestCounts::default() };
                     upstreams.push((
                         datacenter_name(dc),
@@ -105,7 +108,9 @@ impl Federation {
                     ));
                 }
             }
-            let (node, proxy, service) = ("host1".into(), "proxy".into(), "caller".into());
+            let node = "host1".into();
+            let proxy = "proxy".into();
+            let service = "caller".into();
             let report =
                 TrafficReport { node, proxy, service, inbound: Traffic::default(), upstreams };
             self.ask(0, Operation::ReportTraffic(report));
@@ -113,8 +118,8 @@ impl Federation {
     }
 
     fn check_paths(&mut self, agent: usize) {
-        let (node, results) =
-            (format!("agent{agent}").into(), self.results.remove(&agent).unwrap_or_default());
+        let node = format!("agent{agent}").into();
+        let results = self.results.remove(&agent).unwrap_or_default();
         let request =
             PathCheckRequest { node, scope: Default::default(), translates_wan: false, results };
         let assignment: PathAssignment = serde_json::from_value(
@@ -142,7 +147,8 @@ impl Federation {
     /// Drains dc1 in ten minutes, or practises its loss.
     fn drain(&mut self, practice: Option<Vec<String>>) -> Value {
         let over = Duration::from_secs(if practice.is_some() { 0 } else { 600 });
-        let (expires, overrides) = (Some(Duration::from_secs(3600)), vec!["primary".to_owned()]);
+        let expires = Some(Duration::from_secs(3600));
+        let overrides = vec!["primary".to_owned()];
         self.change_drain(DrainChange::Start(DrainOptions {
             over,
             expires,
@@ -199,7 +205,8 @@ fn lookups_avoid_a_path_that_all_agents_fail_to_use() {
         federation.cluster.crash(0);
         federation.cluster.start(0);
         federation.cluster.run(3 * ROUND);
-        let (over, overrides) = (Duration::ZERO, ["primary", "path"].map(str::to_owned).to_vec());
+        let over = Duration::ZERO;
+        let overrides = ["primary", "path"].map(str::to_owned).to_vec();
         let options = DrainOptions {
             over,
             expires: Some(Duration::from_secs(3600)),
@@ -294,7 +301,9 @@ fn the_errors_that_another_datacenter_knows_keep_lookups_from_moving_there() {
         federation.errors[0] = 30;
         for _ in 0..12 {
             let counts = RequestCounts { requests: 100, errors: 25, ..RequestCounts::default() };
-            let (node, proxy, service) = ("host1".into(), "proxy".into(), "web".into());
+            let node = "host1".into();
+            let proxy = "proxy".into();
+            let service = "web".into();
             let inbound = Traffic { counts, ..Traffic::default() };
             federation.ask(
                 1,

@@ -120,17 +120,20 @@ fn hold_lock(
     node: usize,
     wait: Duration,
 ) -> Arc<Mutex<Vec<String>>> {
-    let (client, clock) = (cluster.client(node).unwrap(), cluster.clock(node).unwrap());
+    let client = cluster.client(node).unwrap();
+    let clock = cluster.clock(node).unwrap();
     let id = node as u64 + cluster.now().as_secs() * 100;
     let store = Arc::new(
         RpcStore::new(client.clone(), id, clock).for_remote(cluster.datacenter(0).clone()),
     );
-    let (key, owner) =
-        (format!("lock-{id}"), format!("server-{}.{}", node + 1, cluster.datacenter(node)));
-    let (ttl, behavior) = (Duration::from_secs(10), SessionBehavior::Release);
+    let key = format!("lock-{id}");
+    let owner = format!("server-{}.{}", node + 1, cluster.datacenter(node));
+    let ttl = Duration::from_secs(10);
+    let behavior = SessionBehavior::Release;
     let request =
         SessionRequest { node: Some(owner), ttl, lock_delay: ttl, behavior, checks_node: false };
-    let (acquiring, locked) = (store.clone(), key.clone());
+    let acquiring = store.clone();
+    let locked = key.clone();
     let acquire = async move {
         let session = acquiring.create_session(&request).await.unwrap();
         assert!(matches!(
@@ -171,7 +174,8 @@ fn holders_in_other_sites_see_no_error_when_the_site_of_the_leader_is_lost() {
     for seed in seeds::of(0..3) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let layouts: [&[u8]; 2] = [&[2, 3, 4, 2, 3], &[2, 3, 4]];
-        let (layout, rtt_ms) = (layouts[seed as usize % 2], rng.random_range(80..=100));
+        let layout = layouts[seed as usize % 2];
+        let rtt_ms = rng.random_range(80..=100);
         let (mut cluster, beside) = federation(layout, None, rtt_ms, seed);
         let loss = [Loss::Crash, Loss::Freeze, Loss::Cut][seed as usize % 3];
         let lost = cluster.place(leader(&cluster)).clone();
@@ -277,16 +281,19 @@ fn a_site_cannot_be_lost_while_the_other_two_do_not_reach_each_other() {
 #[test]
 fn a_blocking_query_ends_after_its_wait_time_although_the_leader_is_lost() {
     let (mut cluster, beside) = federation(&[2, 3, 4], None, 20, 1);
-    let (lost, wait) = (leader(&cluster), Duration::from_secs(20));
+    let lost = leader(&cluster);
+    let wait = Duration::from_secs(20);
     let askers = [(lost + 1) % 3, beside[(lost + 1) % 3]];
     let times = Arc::new(Mutex::new(Vec::new()));
     for node in askers {
         let get = Operation::Read(RecordRead::KvGet { key: "a".into(), raw: false });
         let read = cluster.enter(node, || in_dc1(&cluster, node as u64, 2 * wait, get));
-        let (client, times) = (cluster.client(node).unwrap(), times.clone());
+        let client = cluster.client(node).unwrap();
+        let times = times.clone();
         cluster.spawn(node, async move {
             let index = client.call(read.clone()).await.unwrap().meta.index;
-            let (blocking, start) = (Some(Blocking { index, wait }), tokio::time::Instant::now());
+            let blocking = Some(Blocking { index, wait });
+            let start = tokio::time::Instant::now();
             client.call(RpcRequest { blocking, ..read }).await.unwrap();
             times.lock().push(start.elapsed());
         });
@@ -361,7 +368,8 @@ fn voter_count(cluster: &SimulatedCluster) -> Option<usize> {
 #[test]
 fn the_rule_holds_after_every_change_with_random_losses_and_replacements() {
     for seed in seeds::of(0..2) {
-        let (mut rng, clients) = (SmallRng::seed_from_u64(seed), Clients::new());
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let clients = Clients::new();
         let layouts: [&[u8]; 3] = [&[2, 3, 4, 2, 3, 4], &[2, 3, 4, 2], &[2, 2, 2, 3, 3, 4, 4]];
         let layout = layouts[seed as usize % 3];
         let mut cluster =
@@ -417,8 +425,8 @@ impl Replacements {
     }
 
     fn leave(&mut self, server: usize) {
-        let (client, pool) =
-            (self.cluster.client(server).unwrap(), self.cluster.pool(server).unwrap());
+        let client = self.cluster.client(server).unwrap();
+        let pool = self.cluster.pool(server).unwrap();
         let resign = self.cluster.enter(server, || client.server().unwrap().resign(false));
         let left = self.cluster.spawn(server, async move {
             resign.await?;

@@ -52,7 +52,8 @@ impl Datacenter {
         self.requests += 1;
         let id = Uuid::from_u128(self.requests);
         let answer = Arc::new(OnceLock::new());
-        let (client, received) = (self.cluster.client(AGENT).unwrap(), answer.clone());
+        let client = self.cluster.client(AGENT).unwrap();
+        let received = answer.clone();
         let what = format!("request {id}");
         self.cluster.spawn(AGENT, async move {
             while received.get().is_none() {
@@ -68,7 +69,8 @@ impl Datacenter {
 
     fn set_all(&mut self, value: &'static str) {
         let set = |number| {
-            let (verb, key) = (KvVerb::Set, format!("k{number}"));
+            let verb = KvVerb::Set;
+            let key = format!("k{number}");
             TxnOp::Kv(KvOp { verb, key, value: value.into(), flags: 0, index: 0 })
         };
         self.request(Operation::Txn { ops: (0..KEYS).map(set).collect() });
@@ -85,7 +87,8 @@ impl Datacenter {
 
 /// Saves a snapshot, with a function that sends requests.
 pub(super) fn save(mut request: impl FnMut(Operation) -> Answer) -> Bytes {
-    let (mut snapshot, mut next) = (BytesMut::new(), SnapshotRequest::Begin);
+    let mut snapshot = BytesMut::new();
+    let mut next = SnapshotRequest::Begin;
     for number in 1.. {
         let answer = request(Operation::Snapshot(next));
         let SnapshotPart { server, id, more, data, .. } =
@@ -109,7 +112,8 @@ fn all_servers_restore_the_same_state_if_some_fail_meanwhile() {
         datacenter.set_all("new");
 
         let parts: Vec<Bytes> = snapshot.chunks(PART_LEN).map(Bytes::copy_from_slice).collect();
-        let (first, second) = (rng.random_range(0..parts.len()), rng.random_range(0..parts.len()));
+        let first = rng.random_range(0..parts.len());
+        let second = rng.random_range(0..parts.len());
         let id = Uuid::from_u128(7);
         let count = u32::try_from(parts.len()).unwrap();
         for (part, data) in (0..).zip(parts) {

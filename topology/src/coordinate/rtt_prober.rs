@@ -84,7 +84,8 @@ pub struct RttProber {
 impl RttProber {
     /// Starts at the origin; `seed` determines all random choices.
     pub fn new(seed: u64) -> Self {
-        let (vivaldi, neighbours) = (Vivaldi::default(), Vec::new());
+        let vivaldi = Vivaldi::default();
+        let neighbours = Vec::new();
         let rng = SmallRng::seed_from_u64(seed);
         Self { vivaldi, neighbours, next_neighbour: 0, pings_sent: 0, pending: None, rng }
     }
@@ -122,7 +123,8 @@ impl RttProber {
         mut packet: &[u8],
         is_member: impl FnOnce() -> bool,
     ) -> ProbeOutcome {
-        let (len, kind) = (packet.len(), packet.get(1).copied());
+        let len = packet.len();
+        let kind = packet.get(1).copied();
         if !Self::is_probe_packet(packet) || len < PING_LEN {
             return ProbeOutcome::Ignored;
         }
@@ -184,7 +186,9 @@ impl RttProber {
         let matches = |ping: &mut PendingPing| ping.nonce == nonce && ping.to == from;
         let Some(ping) = self.pending.take_if(matches) else { return ProbeOutcome::Ignored };
         let vec = std::array::from_fn(|_| rest.get_f64());
-        let (error, adjustment, height) = (rest.get_f64(), rest.get_f64(), rest.get_f64());
+        let error = rest.get_f64();
+        let adjustment = rest.get_f64();
+        let height = rest.get_f64();
         let peer = Coordinate { vec, error, adjustment, height };
         let rtt = self.median_rtt(from, now.saturating_sub(ping.at));
         match self.vivaldi.update(&RttSample { peer, rtt }, &mut self.rng) {

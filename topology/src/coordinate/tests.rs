@@ -31,7 +31,8 @@ fn estimation_error(points: &[PlanePoint], samples: usize, seed: u64) -> f64 {
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut nodes = vec![Vivaldi::default(); points.len()];
     for _ in 0..samples * points.len() {
-        let (a, b) = (rng.random_range(0..points.len()), rng.random_range(0..points.len()));
+        let a = rng.random_range(0..points.len());
+        let b = rng.random_range(0..points.len());
         if a != b {
             let sample = RttSample { peer: *nodes[b].coordinate(), rtt: rtt(points[a], points[b]) };
             nodes[a].update(&sample, &mut rng).unwrap();
@@ -114,7 +115,8 @@ proptest! {
 
 #[test]
 fn the_distance_includes_heights_and_adjustments() {
-    let (a, b) = (at(0.010, 0.001), at(0.030, 0.002));
+    let a = at(0.010, 0.001);
+    let b = at(0.030, 0.002);
     assert_eq!(a.distance(&b), 23 * MILLI);
     let adjusted = Coordinate { adjustment: -0.002, ..a };
     assert_eq!(adjusted.distance(&b), 21 * MILLI);

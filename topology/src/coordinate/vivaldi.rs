@@ -49,7 +49,8 @@ pub struct Vivaldi {
 
 impl Default for Vivaldi {
     fn default() -> Self {
-        let (adjustment_samples, adjustment_index) = ([0.0; ADJUSTMENT_WINDOW], 0);
+        let adjustment_samples = [0.0; ADJUSTMENT_WINDOW];
+        let adjustment_index = 0;
         Self { coordinate: Coordinate::ORIGIN, adjustment_samples, adjustment_index }
     }
 }

@@ -137,7 +137,8 @@ mod tests {
 
     #[test]
     fn one_of_two_members_with_the_same_name_stays() {
-        let (one, other) = (node("web", 1, 1, "alpha"), node("web", 2, 2, ""));
+        let one = node("web", 1, 1, "alpha");
+        let other = node("web", 2, 2, "");
         assert!(!conflict(&one, true, other.clone()));
         assert!(conflict(&other, true, one));
     }

@@ -51,11 +51,13 @@ pub fn line_between_cards(
     half_size: SvgPoint,
     offset: f64,
 ) -> (SvgPoint, SvgPoint) {
-    let (dx, dy) = (to.x - from.x, to.y - from.y);
+    let dx = to.x - from.x;
+    let dy = to.y - from.y;
     let length = dx.hypot(dy);
     // Fraction of the line inside a card: it leaves through the nearer edge.
     let inside = (half_size.x / dx.abs()).min(half_size.y / dy.abs()) + LINE_GAP / length;
-    let (left_x, left_y) = (dy / length * offset, -dx / length * offset);
+    let left_x = dy / length * offset;
+    let left_y = -dx / length * offset;
     let point =
         |part: f64| SvgPoint { x: from.x + dx * part + left_x, y: from.y + dy * part + left_y };
     (point(inside), point(1.0 - inside))

@@ -106,7 +106,8 @@ fn link_lines(links: &[MapLink<'_>], centres: &[SvgPoint], half_size: SvgPoint) 
     let count = centres.len();
     let pairs = (0..count).flat_map(|one| (one + 1..count).map(move |other| (one, other)));
     let lines = pairs.zip(links).flat_map(|((one, other), link)| {
-        let (from, to) = (centres[one], centres[other]);
+        let from = centres[one];
+        let to = centres[other];
         let are_neighbours = other - one == 1 || other - one == count - 1;
         let label_position = if are_neighbours { 0.5 } else { LABEL_POSITION };
         if link.forward == link.backward {
@@ -157,7 +158,8 @@ fn label(line: &SvgLine) -> String {
 }
 
 fn card(centre: SvgPoint, half_size: SvgPoint, name: &str, lines: &[String]) -> String {
-    let (left, top) = (centre.x - half_size.x, centre.y - half_size.y);
+    let left = centre.x - half_size.x;
+    let top = centre.y - half_size.y;
     let mut out = format!(
         "<rect x=\"{left:.0}\" y=\"{top:.0}\" width=\"{:.0}\" height=\"{:.0}\" rx=\"8\" class=\"card\"/>\n\
          <text x=\"{:.0}\" y=\"{:.0}\" class=\"name\">{}</text>\n",

@@ -144,7 +144,8 @@ fn names(datacenters: &[Datacenter]) -> String {
 /// Wraps a text behind a label.
 fn wrapped(head: &str, text: &str) -> String {
     let indent = head.chars().count();
-    let (mut out, mut column) = (head.to_owned(), indent);
+    let mut out = head.to_owned();
+    let mut column = indent;
     for word in text.split(' ') {
         let len = word.chars().count();
         if column > indent && column + 1 + len > COLUMNS {

@@ -65,7 +65,8 @@ fn directions(
     }
     if section.has("from") || section.has("to") {
         let end = |key| known_datacenter(section, key, section.text(key)?, known);
-        let (from, to) = (end("from")?, end("to")?);
+        let from = end("from")?;
+        let to = end("to")?;
         if from == to {
             return Err(section.error("to", "must differ from `from`"));
         }

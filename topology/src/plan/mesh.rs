@@ -100,7 +100,8 @@ impl PlannedMesh {
             name if name == WILDCARD || self.sidecar(name).is_some() => Ok(name.to_owned()),
             name => Err(section.error(key, no_sidecar(name))),
         };
-        let (source, destination) = (service("source")?, service("destination")?);
+        let source = service("source")?;
+        let destination = service("destination")?;
         let allows = match section.text("action")? {
             "allow" => true,
             "deny" => false,
@@ -163,7 +164,8 @@ fn read_sidecars(
     let sections = root.sections("service")?;
     let mut members = Vec::new();
     for (section, service) in sections.iter().zip(services) {
-        let (is_set, upstreams) = (section.flag("sidecar")?, section.texts("upstreams")?);
+        let is_set = section.flag("sidecar")?;
+        let upstreams = section.texts("upstreams")?;
         if section.has("sidecar") && !is_set && !upstreams.is_empty() {
             return Err(section.error("upstreams", "need a sidecar: remove sidecar = false"));
         }

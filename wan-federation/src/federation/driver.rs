@@ -221,7 +221,8 @@ impl FederationDriver {
         removal::check(request, self.monitor.dc(), &dc, health, was_removed)?;
         let is_lifted = request == RemovalRequest::Restore;
         if was_removed == is_lifted {
-            let (at_ms, by) = (self.now_ms(), self.monitor.name_in_wan());
+            let at_ms = self.now_ms();
+            let by = self.monitor.name_in_wan();
             self.input(GossipInput::Removal(DatacenterRemoval { dc, at_ms, is_lifted, by }));
         }
         Ok(())
@@ -360,7 +361,8 @@ impl FederationDriver {
     fn request_rows(&mut self, wanted: &[(Datacenter, SocketAddr)]) {
         for (dc, addr) in wanted {
             let Some(member) = self.pool.member_at(*addr) else { continue };
-            let (dc, by) = (dc.clone(), member.profile.name.clone());
+            let dc = dc.clone();
+            let by = member.profile.name.clone();
             let Some(target) = self.pool.target(*addr) else { continue };
             let endpoint = self.paths.endpoint();
             let deadline = Instant::now() + ROW_TIMEOUT;

@@ -99,7 +99,8 @@ impl InboundService {
             Ok(envelope) => envelope,
             Err(refusal) => return self.refuse(refusal),
         };
-        let (forwarder, metrics) = (self.forwarder.clone(), self.metrics.clone());
+        let forwarder = self.forwarder.clone();
+        let metrics = self.metrics.clone();
         Box::pin(async move {
             let relayed = forwarder.relay(&peer, envelope).await;
             metrics.relayed(relayed.as_ref());
@@ -117,7 +118,8 @@ impl InboundService {
         let envelope = Envelope::decode(&request.body, request.deadline)
             .map_err(|error| ServiceRejection::new(REFUSED_ENVELOPE, error))?;
         check_envelope(&self.dc, peer, &envelope, action).inspect_err(|refusal| {
-            let (trace, reason) = (envelope.trace_id.as_simple(), &refusal.message);
+            let trace = envelope.trace_id.as_simple();
+            let reason = &refusal.message;
             debug!(%trace, %peer, reason, "envelope rejected");
         })?;
         Ok(envelope)

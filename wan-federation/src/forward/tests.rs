@@ -108,7 +108,8 @@ impl ForwardHarness {
     }
 
     fn with(health: DatacenterHealth, detours: Detours, relays: &[&'static str]) -> Self {
-        let (dc1, dc2) = (Datacenter::new("dc1").unwrap(), Datacenter::new("dc2").unwrap());
+        let dc1 = Datacenter::new("dc1").unwrap();
+        let dc2 = Datacenter::new("dc2").unwrap();
         let mut reachability = BTreeMap::new();
         let mut limiters =
             DatacenterLimiters { direct: RequestLimiter::new(4), ..DatacenterLimiters::default() };

@@ -106,7 +106,8 @@ mod tests {
     #[test]
     fn each_source_has_its_own_rate() {
         let mut budgets = SourceBudgets::new();
-        let (one, other) = (source("10.0.0.1"), source("10.0.0.2"));
+        let one = source("10.0.0.1");
+        let other = source("10.0.0.2");
         assert_eq!(allowed(&mut budgets, Duration::ZERO, one, 1000), BURST as usize);
         assert_eq!(allowed(&mut budgets, Duration::ZERO, other, 10), 10);
         assert_eq!(allowed(&mut budgets, SECOND, one, 1000), RATE as usize);

@@ -119,8 +119,8 @@ impl Gateway {
             sockets: BTreeMap::new(),
             tasks: JoinSet::new(),
         };
-        let (lookups, summaries) =
-            (look_up_servers(shared.clone(), servers), log_totals(shared.clone()));
+        let lookups = look_up_servers(shared.clone(), servers);
+        let summaries = log_totals(shared.clone());
         let run = async move {
             tokio::join!(driver.run(), lookups, summaries);
         };
@@ -210,7 +210,8 @@ impl GatewayDriver {
     }
 
     fn sort(&self, batch: &DatagramBatch<'_>) -> SortedDatagrams {
-        let (now, mut sorted) = (self.shared.now(), SortedDatagrams::default());
+        let now = self.shared.now();
+        let mut sorted = SortedDatagrams::default();
         let client = GatewayClient { addr: batch.from, local_ip: batch.local_ip };
         let mut flows = self.shared.flows.lock();
         for range in segments(batch) {
@@ -365,7 +366,8 @@ async fn log_totals(shared: Arc<GatewayShared>) {
 
 /// Returns the ranges of the individual datagrams in a batch.
 fn segments(batch: &DatagramBatch<'_>) -> impl Iterator<Item = Range<usize>> + use<> {
-    let (len, stride) = (batch.bytes.len(), batch.stride);
+    let len = batch.bytes.len();
+    let stride = batch.stride;
     (0..len).step_by(stride).map(move |start| start..len.min(start + stride))
 }
 

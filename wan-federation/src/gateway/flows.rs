@@ -203,7 +203,8 @@ impl Flows {
             && let Some(id) = ConnectionId::new(scid).filter(|_| scid.len() >= CONNECTION_ID_LEN)
         {
             let forgotten = flow::remember(&mut state.server_ids, id);
-            let (addr, server_index) = (state.client.addr, state.server);
+            let addr = state.client.addr;
+            let server_index = state.server;
             self.by_id.insert((addr, id), flow);
             self.server_ids.insert(id, server_index);
             if let Some(old) = forgotten {

@@ -150,7 +150,8 @@ impl Nat {
         let addr = front.local_addr().unwrap();
         let (route, mut gateways) = watch::channel((0, gateway));
         let run = tokio::spawn(async move {
-            let (mut out, mut back) = ([0; 2048], [0; 2048]);
+            let mut out = [0; 2048];
+            let mut back = [0; 2048];
             let mut client = addr;
             loop {
                 let (_, gateway) = *gateways.borrow_and_update();
@@ -292,7 +293,9 @@ async fn replayed_packets_get_no_response() {
     let recorded = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let copies = recorded.clone();
     tokio::spawn(async move {
-        let (mut out, mut back, mut client) = ([0; 2048], [0; 2048], addr);
+        let mut out = [0; 2048];
+        let mut back = [0; 2048];
+        let mut client = addr;
         loop {
             tokio::select! {
                 Ok((len, from)) = relay.recv_from(&mut out) => {
@@ -427,7 +430,8 @@ async fn ask_soon(client: &LinkEndpoint, to: &LinkTarget) -> Result<Bytes, Strin
 #[tokio::test]
 async fn client_behind_gateway_is_known_by_its_own_address() {
     let harness = harness();
-    let (dc, name) = ("dc1".parse().unwrap(), "dc1-s1".parse().unwrap());
+    let dc = "dc1".parse().unwrap();
+    let name = "dc1-s1".parse().unwrap();
     let known = virtual_addr(&dc, &name, 8302);
     let mut routes = GatewayRoutes::default();
     routes.add_peer(&dc, &name, known);

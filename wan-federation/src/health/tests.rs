@@ -374,8 +374,8 @@ fn a_long_round_trip_on_all_connections_is_slow() {
 
 #[test]
 fn a_mirror_has_time_to_catch_up_after_an_outage() {
-    let (mut history, mut evaluator) =
-        (ObservationHistory::default(), HealthEvaluator::new(Duration::ZERO));
+    let mut history = ObservationHistory::default();
+    let mut evaluator = HealthEvaluator::new(Duration::ZERO);
     let mut health = |second: u64, row: &str, lag_secs: u64| {
         let now = Duration::from_secs(second);
         let view = history.view(now, &[row; 3]);

@@ -100,7 +100,8 @@ mod tests {
 
         #[test]
         fn only_assignments_of_failed_server_move(failed in 0..5_usize) {
-            let (mut own, remote) = (servers(1, 5), remotes(20, 3));
+            let mut own = servers(1, 5);
+            let remote = remotes(20, 3);
             let before = assignments(&own, &remote);
             let failed = own.remove(failed);
             let after = assignments(&own, &remote);

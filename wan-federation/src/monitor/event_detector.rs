@@ -303,7 +303,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn breaker_changes_are_reported() {
-        let (mut detector, limiters) = (EventDetector::default(), DatacenterLimiters::default());
+        let mut detector = EventDetector::default();
+        let limiters = DatacenterLimiters::default();
         let mut step =
             || texts(&detector.step(SECOND, &BTreeMap::new(), &[], &table(&limiters, &[])));
         assert_eq!(step(), [""; 0]);
@@ -318,7 +319,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn start_and_end_of_detours_are_reported() {
-        let (mut detector, limiters) = (EventDetector::default(), DatacenterLimiters::default());
+        let mut detector = EventDetector::default();
+        let limiters = DatacenterLimiters::default();
         let mut step = |at: u64| {
             let now = SECOND * at as u32;
             texts(&detector.step(now, &BTreeMap::new(), &[], &table(&limiters, &[])))
@@ -336,7 +338,8 @@ mod tests {
 
     #[test]
     fn new_leader_of_latest_term_is_reported() {
-        let (mut detector, limiters) = (EventDetector::default(), DatacenterLimiters::default());
+        let mut detector = EventDetector::default();
+        let limiters = DatacenterLimiters::default();
         let mut step = |leaders: &[(&str, u64)]| {
             texts(&detector.step(SECOND, &BTreeMap::new(), &[], &table(&limiters, leaders)))
         };

@@ -130,7 +130,8 @@ mod tests {
     #[test]
     fn older_observations_are_ignored() {
         let mut peers = PeerObservations::default();
-        let (up, down) = (PathStatus::Up, PathStatus::Down);
+        let up = PathStatus::Up;
+        let down = PathStatus::Down;
         let is_full = receive_from_a2(&mut peers, (1, true), &[("b1", up), ("b2", up)]);
         assert_eq!(is_full, [("b1", up), ("b2", up)]);
         assert_eq!(

@@ -91,7 +91,9 @@ impl MonitorHarness {
     }
 
     fn step(&mut self, now: Duration) -> MonitorOutput {
-        let (members, reports, peers) = (&self.members, &self.reports, &self.peers);
+        let members = &self.members;
+        let reports = &self.reports;
+        let peers = &self.peers;
         self.monitor.step(now, MonitorInput { members, reports, peers })
     }
 

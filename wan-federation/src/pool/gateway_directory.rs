@@ -183,7 +183,8 @@ mod tests {
     use super::*;
 
     fn profile(dc: &str, name: &str, gateways: &[&str]) -> MemberProfile {
-        let (dc, name): (Datacenter, NodeName) = (dc.parse().unwrap(), name.parse().unwrap());
+        let dc: Datacenter = dc.parse().unwrap();
+        let name: NodeName = name.parse().unwrap();
         let gateways: Vec<String> = gateways.iter().map(|it| (*it).to_owned()).collect();
         let addr = if gateways.is_empty() {
             "10.0.0.9:8302".parse().unwrap()
@@ -194,7 +195,8 @@ mod tests {
             .then(|| (gateway::GATEWAYS_TAG.to_owned(), format_tag(&gateways)))
             .into_iter()
             .collect();
-        let (id, version) = (NodeId(Uuid::nil()), "0.1.0".to_owned());
+        let id = NodeId(Uuid::nil());
+        let version = "0.1.0".to_owned();
         MemberProfile {
             name,
             id,
@@ -228,7 +230,8 @@ mod tests {
     #[test]
     fn server_behind_gateways_is_only_reached_through_them() {
         let mut known = GatewayDirectory::new(&profile("dc1", "s1", &[]));
-        let (behind, open) = (profile("dc2", "s1", &["10.0.0.1", "gw"]), profile("dc3", "s1", &[]));
+        let behind = profile("dc2", "s1", &["10.0.0.1", "gw"]);
+        let open = profile("dc3", "s1", &[]);
         let members = [alive(&behind), alive(&open)];
         let gateways = |routes: &GatewayRoutes| routes.gateways(behind.addr).unwrap().to_vec();
         let routes = known.routes(&members);

@@ -75,7 +75,8 @@ fn leave_packets(leaver: &MemberProfile, pool: Bytes, to: SocketAddr) -> Vec<Byt
 
 #[tokio::test]
 async fn gossip_from_member_address_requires_its_certificate() {
-    let (a1, b1) = (profile("dc1", "a1", 1), profile("dc2", "b1", 2));
+    let a1 = profile("dc1", "a1", 1);
+    let b1 = profile("dc2", "b1", 2);
     let mut pool = pool(&a1);
     let newcomer = GossipEngine::new(gossip::GossipConfig::wan(), b1.clone(), 1, 2);
     assert!(pool.handle(GossipInput::Sync(newcomer.export())));

@@ -173,11 +173,10 @@ impl Envelope {
         if self.path.len() > HOPS_MAX {
             return Err(EnvelopeError::TooManyHops { dc: self.dc.clone(), hops: self.path.len() });
         }
-        let passed = match self.returns_to_origin() {
-            // The origin is also the target, which must only be reached through another datacenter.
-            true if *at != self.dc || self.path.len() == HOPS_MAX => &self.path[1..],
-            _ => &self.path[..],
-        };
+        // If the origin is also the target, it must only be reached through another datacenter.
+        let skips_origin =
+            self.returns_to_origin() && (*at != self.dc || self.path.len() == HOPS_MAX);
+        let passed = if skips_origin { &self.path[1..] } else { &self.path[..] };
         match passed.iter().find(|seen| *seen == at || **seen == self.dc) {
             Some(seen) => Err(EnvelopeError::Loop { dc: self.dc.clone(), at: seen.clone() }),
             None => Ok(()),

@@ -230,7 +230,8 @@ mod tests {
 
     #[test]
     fn reported_path_counts_only_while_current() {
-        let (dc2, dc3) = ("dc2".parse().unwrap(), "dc3".parse().unwrap());
+        let dc2 = "dc2".parse().unwrap();
+        let dc3 = "dc3".parse().unwrap();
         let onward = |health: Option<DatacenterHealth>,
                       current: bool,
                       requirement: ServerRequirement| {

@@ -44,7 +44,8 @@ impl TrustedCertificates {
     /// Reads PEM texts. Certificates that cannot be authorities are skipped, because the file of a
     /// system can contain some.
     pub(super) fn parse(texts: &[String]) -> Result<Self, CertError> {
-        let (mut authorities, mut fingerprints) = (RootCertStore::empty(), HashSet::new());
+        let mut authorities = RootCertStore::empty();
+        let mut fingerprints = HashSet::new();
         for text in texts {
             let certificates = pem::certificates(text, "the authority file")?;
             fingerprints.extend(certificates.iter().map(|der| fingerprint(der)));

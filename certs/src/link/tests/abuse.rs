@@ -218,7 +218,8 @@ async fn calls_work_over_kernel_sockets() {
         let me = server("dc1", name);
         LinkNode::over(&KernelSockets, "127.0.0.1:0", &me, keys(bundle(&ca, &me, &[&ca])), seed)
     };
-    let (a, b) = (open("a", 1), open("b", 2));
+    let a = open("a", 1);
+    let b = open("b", 2);
     assert_ne!(a.endpoint.local_addr().port(), 0);
     assert_eq!(a.call(&b, ECHO, b"hello").await.unwrap(), "hello");
     let body = vec![7; 1 << 20];

@@ -103,7 +103,8 @@ async fn hundreds_of_calls_share_one_connection() {
     let deadline = Instant::now() + DEADLINE_MAX;
     let mut calls = tokio::task::JoinSet::new();
     for _ in 0..700 {
-        let (endpoint, target) = (a.endpoint.clone(), target.clone());
+        let endpoint = a.endpoint.clone();
+        let target = target.clone();
         let request = LinkRequest { kind: HANG, deadline, body: Bytes::new() };
         calls.spawn(async move { endpoint.call(&target, request).await });
     }

@@ -49,7 +49,8 @@ async fn hang(from: &LinkNode, to: &LinkNode) -> CallError {
 }
 
 fn two(network: &SimulatedNetwork, of_a: PemBundle, of_b: PemBundle) -> (LinkNode, LinkNode) {
-    let (a, b) = (server("dc1", "a"), server("dc1", "b"));
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
     let one = LinkNode::start(network, "10.0.0.1:8300", &a, keys(of_a), 1);
     let two = LinkNode::start(network, "10.0.0.2:8300", &b, keys(of_b), 2);
     (one, two)
@@ -57,8 +58,10 @@ fn two(network: &SimulatedNetwork, of_a: PemBundle, of_b: PemBundle) -> (LinkNod
 
 #[tokio::test(start_paused = true)]
 async fn a_connection_ends_when_either_certificate_expires() {
-    let (network, ca) = (network(), authority());
-    let (a, b) = (server("dc1", "a"), server("dc1", "b"));
+    let network = network();
+    let ca = authority();
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
     let minute = Duration::from_secs(60);
     let cases = [
         (ending_in(&ca, &a, minute), bundle(&ca, &b, &[&ca])),
@@ -80,10 +83,13 @@ async fn a_connection_ends_when_either_certificate_expires() {
 #[tokio::test(start_paused = true)]
 async fn removing_an_authority_closes_its_connections() {
     let network = network();
-    let (old, new) = (authority(), authority());
-    let (a, b) = (server("dc1", "a"), server("dc1", "b"));
+    let old = authority();
+    let new = authority();
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
     for remover_dialled in [true, false] {
-        let (of_a, of_b) = (bundle(&old, &a, &[&old, &new]), bundle(&new, &b, &[&old, &new]));
+        let of_a = bundle(&old, &a, &[&old, &new]);
+        let of_b = bundle(&new, &b, &[&old, &new]);
         let (one, two) = two(&network, of_a, of_b);
         let (from, to) = if remover_dialled { (&one, &two) } else { (&two, &one) };
         from.call(to, ECHO, b"").await.unwrap();
@@ -107,8 +113,10 @@ async fn removing_an_authority_closes_its_connections() {
 
 #[tokio::test(start_paused = true)]
 async fn renewing_certificates_in_time_keeps_connections() {
-    let (network, ca) = (network(), authority());
-    let (a, b) = (server("dc1", "a"), server("dc1", "b"));
+    let network = network();
+    let ca = authority();
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
     let lifetime = Duration::from_secs(300);
     let renewed = || (bundle(&ca, &a, &[&ca]), bundle(&ca, &b, &[&ca]));
     for dialler_ends in [true, false] {
@@ -183,8 +191,12 @@ impl Recorder for MetricCounts {
 
 #[tokio::test(start_paused = true)]
 async fn both_sides_count_rejections_by_reason() {
-    let (network, ca, foreign) = (network(), authority(), authority());
-    let (a, b, other) = (server("dc1", "a"), server("dc1", "b"), server("dc2", "a"));
+    let network = network();
+    let ca = authority();
+    let foreign = authority();
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
+    let other = server("dc2", "a");
     let year = Duration::from_secs(u64::from(DAYS) * 24 * 3600);
     let counts = MetricCounts::default();
     let counted =

@@ -129,7 +129,8 @@ async fn in_a_lan_calls_use_tcp() {
     let start = |me, seed| {
         LinkNode::over(&KernelSockets, ADDRESS, &me, keys(bundle(&ca, &me, &[&ca])), seed)
     };
-    let (a, b) = (start(identity("dc1", NodeRole::Client, "a"), 1), start(server("dc1", "b"), 2));
+    let a = start(identity("dc1", NodeRole::Client, "a"), 1);
+    let b = start(server("dc1", "b"), 2);
     open(&a, &b).await;
     assert!(uses_tcp(&a, &b).await);
 }
@@ -164,11 +165,13 @@ async fn a_stranger_can_not_open_a_channel() {
 #[tokio::test]
 async fn calls_use_the_link_if_another_program_has_the_tcp_port() {
     let other = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, ca) = (other.local_addr().unwrap().to_string(), authority());
+    let addr = other.local_addr().unwrap().to_string();
+    let ca = authority();
     let start = |addr: &str, me, seed| {
         LinkNode::over(&KernelSockets, addr, &me, keys(bundle(&ca, &me, &[&ca])), seed)
     };
-    let (a, b) = (start("127.0.0.1:0", server("dc1", "a"), 1), start(&addr, server("dc1", "b"), 2));
+    let a = start("127.0.0.1:0", server("dc1", "a"), 1);
+    let b = start(&addr, server("dc1", "b"), 2);
     tokio::spawn(async move {
         while let Ok((stream, _)) = other.accept().await {
             drop(stream);

@@ -19,9 +19,11 @@ const RTT: Duration = Duration::from_millis(200);
 
 #[tokio::test(start_paused = true)]
 async fn the_excess_is_refused_and_other_servers_do_not_wait() {
-    let (network, ca) = (network_with_latency(RTT / 2), authority());
+    let network = network_with_latency(RTT / 2);
+    let ca = authority();
     let start = |number: u8, me: Identity| {
-        let (addr, keys) = (format!("10.0.0.{number}:8300"), keys(bundle(&ca, &me, &[&ca])));
+        let addr = format!("10.0.0.{number}:8300");
+        let keys = keys(bundle(&ca, &me, &[&ca]));
         LinkNode::start(&network, &addr, &me, keys, number.into())
     };
     let busy = start(1, server("dc1", "a"));
@@ -35,9 +37,11 @@ async fn the_excess_is_refused_and_other_servers_do_not_wait() {
         calls.spawn(async move { agent.call_target(&target, ECHO, Bytes::new()).await });
     }
     sleep(RTT).await;
-    let (other, began) = (start(2, server("dc1", "b")), Instant::now());
+    let other = start(2, server("dc1", "b"));
+    let began = Instant::now();
     other.call(&busy, ECHO, b"").await.unwrap();
-    let (took, answers) = (began.elapsed(), calls.join_all().await);
+    let took = began.elapsed();
+    let answers = calls.join_all().await;
 
     assert!(took < 5 * RTT, "{took:?}");
     let errors: Vec<String> =
@@ -51,12 +55,15 @@ async fn the_excess_is_refused_and_other_servers_do_not_wait() {
 
 #[tokio::test(start_paused = true)]
 async fn a_stopping_server_sends_its_agents_away_gradually_and_tells_them_why() {
-    let (network, ca) = (network_with_latency(Duration::ZERO), authority());
+    let network = network_with_latency(Duration::ZERO);
+    let ca = authority();
     let start = |number: u8, me: Identity| {
-        let (addr, keys) = (format!("10.0.0.{number}:8300"), keys(bundle(&ca, &me, &[&ca])));
+        let addr = format!("10.0.0.{number}:8300");
+        let keys = keys(bundle(&ca, &me, &[&ca]));
         LinkNode::start(&network, &addr, &me, keys, number.into())
     };
-    let (stopping, other) = (start(1, server("dc1", "a")), start(2, server("dc1", "b")));
+    let stopping = start(1, server("dc1", "a"));
+    let other = start(2, server("dc1", "b"));
     let agent = |number| start(number, identity("dc1", NodeRole::Client, &format!("c{number}")));
     let agents: Vec<LinkNode> = (10..150).map(agent).collect();
     for node in agents.iter().chain([&other]) {

@@ -73,7 +73,8 @@ pub(super) struct Issuer {
 
 impl Issuer {
     pub(super) fn new(sockets: Arc<dyn SocketFactory>) -> Self {
-        let (home, ca) = (tempfile::tempdir().unwrap(), authority());
+        let home = tempfile::tempdir().unwrap();
+        let ca = authority();
         ca.write(&home.path().join("ca.pem"), &home.path().join("ca-key.pem")).unwrap();
         Self { home, ca, sockets, age: HOUR }
     }
@@ -165,7 +166,8 @@ async fn rejections_name_the_reason() {
     let config = |me| issuer.config(me);
     let untrusting =
         EnrolmentConfig { authorities: vec![issuer.path("other-ca.pem")], ..issuer.config(web()) };
-    let (good, wrong_secret) = (known(&server), KnownServers { secret: "x", ..known(&server) });
+    let good = known(&server);
+    let wrong_secret = KnownServers { secret: "x", ..known(&server) };
     let cases = [
         (untrusting, &good, "issued by an unknown authority"),
         (config(client("dc2", "web")), &good, "for server a of dc1, expected a server of dc2"),
@@ -197,7 +199,8 @@ async fn a_server_that_lost_the_key_is_skipped() {
         ca: Authority::read(&lost.path("ca.pem"), &lost.path("ca-key.pem")).unwrap(),
         ..lost
     };
-    let (first, second) = (lost.start_server("127.0.0.1:0"), working.start_server("127.0.0.1:0"));
+    let first = lost.start_server("127.0.0.1:0");
+    let second = working.start_server("127.0.0.1:0");
     fs::remove_file(lost.path("ca-key.pem")).unwrap();
     assert!(matches!(lost.enrolment_server(), Err(CertError::File { .. })));
     let error = working.agent().attempt(&known(&first), None).await.err().unwrap().to_string();
@@ -254,7 +257,8 @@ async fn renewals_lose_no_requests() {
     let server = issuer.start_server("10.0.0.2:8300");
     let keys = issuer.agent().stored().unwrap();
     let agent = LinkNode::over(&*issuer.sockets, "10.0.0.3:0", &web(), keys.clone(), 2);
-    let (client, source) = (issuer.agent(), known(&server));
+    let client = issuer.agent();
+    let source = known(&server);
     let renewal = {
         let keys = keys.clone();
         tokio::spawn(async move { client.renew(keys, &source).await })

@@ -58,7 +58,8 @@ impl EnrolmentScenario {
         from: &str,
         protocols: &[&[u8]],
     ) -> Result<Connection, ConnectionError> {
-        let (me, ca) = (server("dc1", "x"), &self.issuer.ca);
+        let me = server("dc1", "x");
+        let ca = &self.issuer.ca;
         let keys = keys(bundle(ca, &me, &[ca]));
         let provider = Arc::clone(keys.provider());
         let clock = Arc::new(TlsClock(keys.clock()));
@@ -71,7 +72,8 @@ impl EnrolmentScenario {
             .with_no_client_auth();
         let client = enrolment::client(tls, protocols).unwrap();
         let socket = self.issuer.sockets.udp(from.parse().unwrap()).unwrap();
-        let (settings, runtime) = (EndpointConfig::default(), Arc::new(TokioRuntime));
+        let settings = EndpointConfig::default();
+        let runtime = Arc::new(TokioRuntime);
         let endpoint = Endpoint::new_with_abstract_socket(settings, None, socket, runtime).unwrap();
         endpoint.connect_with(client, to, "server").unwrap().await
     }
@@ -123,12 +125,14 @@ async fn links_need_a_certificate() {
 #[tokio::test(start_paused = true)]
 async fn issuing_certificates_does_not_slow_links_down() {
     let scenario = EnrolmentScenario::new();
-    let (ca, sockets) = (&scenario.issuer.ca, &*scenario.issuer.sockets);
+    let ca = &scenario.issuer.ca;
+    let sockets = &*scenario.issuer.sockets;
     let open = |addr, name, seed| {
         let me = server("dc1", name);
         LinkNode::over(sockets, addr, &me, keys(bundle(ca, &me, &[ca])), seed)
     };
-    let (ordinary, caller) = (open("10.0.0.2:8300", "b", 2), open("10.0.0.3:8300", "c", 3));
+    let ordinary = open("10.0.0.2:8300", "b", 2);
+    let caller = open("10.0.0.3:8300", "c", 3);
     let mut durations = Vec::new();
     for node in [&ordinary, &scenario.node] {
         caller.call(node, LENGTH, b"").await.unwrap();

@@ -85,7 +85,8 @@ async fn both_sides_notice_a_one_way_failure_within_four_seconds() {
         a.endpoint.monitor(&b.target(), HeartbeatRate::Normal);
         b.endpoint.monitor(&a.target(), HeartbeatRate::Normal);
         sleep(Duration::from_secs(7)).await;
-        let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+        let at_a = a.endpoint.local_addr();
+        let at_b = b.endpoint.local_addr();
         let cut = Instant::now();
         network.links().cut_one_way(&[at_b.ip()], &[at_a.ip()]);
         if both {
@@ -102,7 +103,8 @@ async fn switching_to_the_fast_rate_checks_the_path_at_once() {
     let network = network();
     let (a, b) = connected(&network).await;
     sleep(Duration::from_secs(20)).await;
-    let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+    let at_a = a.endpoint.local_addr();
+    let at_b = b.endpoint.local_addr();
     network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
     network.links().cut_one_way(&[at_b.ip()], &[at_a.ip()]);
     let target = b.target();
@@ -117,7 +119,8 @@ async fn switching_to_the_fast_rate_checks_the_path_at_once() {
 #[tokio::test(start_paused = true)]
 async fn a_released_connection_stays_while_in_use() {
     let (a, b) = wan_pair(&network());
-    let (target, at) = (b.target(), b.endpoint.local_addr());
+    let target = b.target();
+    let at = b.endpoint.local_addr();
     a.endpoint.monitor(&target, HeartbeatRate::Normal);
     a.path_when(at, PeerPath::is_up).await;
     a.endpoint.stop_monitoring(&target);
@@ -136,7 +139,8 @@ async fn inbound_attempts_reveal_a_one_way_failure() {
     let (a, b) = wan_pair(&network);
     a.endpoint.monitor(&b.target(), HeartbeatRate::Normal);
     b.endpoint.monitor(&a.target(), HeartbeatRate::Normal);
-    let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+    let at_a = a.endpoint.local_addr();
+    let at_b = b.endpoint.local_addr();
     b.path_when(at_a, PeerPath::is_up).await;
     a.path_when(at_b, PeerPath::is_up).await;
     network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
@@ -155,12 +159,14 @@ async fn a_recovered_server_triggers_retries_to_its_datacenter() {
     let network = network();
     let ca = authority();
     let start = |n: u8, me: Identity| {
-        let (addr, keys) = (format!("10.0.{n}.1:8302"), keys(bundle(&ca, &me, &[&ca])));
+        let addr = format!("10.0.{n}.1:8302");
+        let keys = keys(bundle(&ca, &me, &[&ca]));
         LinkNode::accepting(&network, &addr, &me, keys, n.into(), AcceptPolicy::Servers)
     };
     let a = start(1, server("dc1", "a"));
     let peers = [start(2, server("dc2", "b")), start(3, server("dc2", "c"))];
-    let (at_a, at) = (a.endpoint.local_addr(), peers.each_ref().map(|it| it.endpoint.local_addr()));
+    let at_a = a.endpoint.local_addr();
+    let at = peers.each_ref().map(|it| it.endpoint.local_addr());
     peers.iter().for_each(|peer| a.endpoint.monitor(&peer.target(), HeartbeatRate::Normal));
     for n in 0..20 {
         for addr in at {
@@ -184,7 +190,8 @@ async fn lost_heartbeats_are_counted() {
     let network = network();
     let (a, b) = connected(&network).await;
     a.endpoint.monitor(&b.target(), HeartbeatRate::Fast);
-    let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+    let at_a = a.endpoint.local_addr();
+    let at_b = b.endpoint.local_addr();
     for _ in 0..10 {
         sleep(Duration::from_millis(1200)).await;
         network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);

@@ -40,8 +40,10 @@ async fn a_rejected_certificate_is_logged_once_on_both_sides() {
         .finish();
     let _guard = tracing::subscriber::set_default(subscriber);
     let network = network();
-    let (first_ca, second_ca) = (authority(), authority());
-    let (a, b) = (server("dc1", "a"), server("dc1", "b"));
+    let first_ca = authority();
+    let second_ca = authority();
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
     let one = LinkNode::start(
         &network,
         "10.0.0.1:8300",

@@ -306,7 +306,8 @@ impl LinkNode {
 /// Creates two servers in one datacenter.
 pub(super) fn pair(network: &SimulatedNetwork) -> (LinkNode, LinkNode) {
     let ca = authority();
-    let (a, b) = (server("dc1", "a"), server("dc1", "b"));
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
     let one = LinkNode::start(network, "10.0.0.1:8300", &a, keys(bundle(&ca, &a, &[&ca])), 1);
     let two = LinkNode::start(network, "10.0.0.2:8300", &b, keys(bundle(&ca, &b, &[&ca])), 2);
     (one, two)

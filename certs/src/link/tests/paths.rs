@@ -31,7 +31,8 @@ async fn a_broken_path_is_noticed_by_both_sides_within_three_seconds() {
     let network = network();
     let (a, b) = pair(&network);
     a.endpoint.connect(&b.target());
-    let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+    let at_a = a.endpoint.local_addr();
+    let at_b = b.endpoint.local_addr();
     a.path_when(at_b, PeerPath::is_up).await;
     b.path_when(at_a, PeerPath::is_up).await;
     let target = b.target();
@@ -65,7 +66,8 @@ async fn a_path_that_fails_in_one_direction_is_closed() {
     let network = network();
     let (a, b) = pair(&network);
     a.endpoint.connect(&b.target());
-    let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+    let at_a = a.endpoint.local_addr();
+    let at_b = b.endpoint.local_addr();
     a.path_when(at_b, PeerPath::is_up).await;
     network.links().cut_one_way(&[at_b.ip()], &[at_a.ip()]);
     let cut = Instant::now();
@@ -78,7 +80,8 @@ async fn a_kept_connection_is_restored_after_a_partition() {
     let network = network();
     let (a, b) = pair(&network);
     a.endpoint.connect(&b.target());
-    let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+    let at_a = a.endpoint.local_addr();
+    let at_b = b.endpoint.local_addr();
     a.path_when(at_b, PeerPath::is_up).await;
     network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
     a.path_when(at_b, is_down).await;
@@ -95,7 +98,8 @@ async fn heartbeat_payloads_reach_the_peer() {
     let (a, b) = pair(&network());
     *a.service.heartbeat_payload.lock() = Bytes::from_static(b"i am a");
     a.endpoint.connect(&b.target());
-    let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+    let at_a = a.endpoint.local_addr();
+    let at_b = b.endpoint.local_addr();
     b.path_when(at_a, |path| path.heartbeat_payload == "i am a").await;
     *b.service.heartbeat_payload.lock() = Bytes::from_static(b"leader, term 3");
     let path = a.path_when(at_b, |path| path.heartbeat_payload == "leader, term 3").await;
@@ -112,7 +116,8 @@ async fn heartbeat_payloads_reach_the_peer() {
 #[tokio::test(start_paused = true)]
 async fn simultaneous_dials_end_with_one_connection() {
     let (a, b) = pair(&network());
-    let (to_a, to_b) = (a.target(), b.target());
+    let to_a = a.target();
+    let to_b = b.target();
     let call_a = b.call_target(&to_a, ECHO, Bytes::from_static(b"x"));
     let call_b = a.call_target(&to_b, ECHO, Bytes::from_static(b"y"));
     let (one, two) = tokio::join!(call_a, call_b);
@@ -133,7 +138,8 @@ async fn a_duplicate_takes_over_if_the_peer_has_lost_the_preferred_connection() 
         let network = network();
         let (one, other) = pair(&network);
         let (a, b) = if is_swapped { (other, one) } else { (one, other) };
-        let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+        let at_a = a.endpoint.local_addr();
+        let at_b = b.endpoint.local_addr();
         b.endpoint.connect(&a.target());
         let before = b.path_when(at_a, PeerPath::is_up).await.state;
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -153,7 +159,8 @@ async fn a_duplicate_takes_over_if_the_peer_has_lost_the_preferred_connection() 
 async fn a_restarted_peer_is_reached_at_once() {
     let network = network();
     let ca = authority();
-    let (me, peer) = (server("dc1", "a"), server("dc1", "b"));
+    let me = server("dc1", "a");
+    let peer = server("dc1", "b");
     let a = LinkNode::start(&network, "10.0.0.1:8300", &me, keys(bundle(&ca, &me, &[&ca])), 1);
     let peer_keys = keys(bundle(&ca, &peer, &[&ca]));
     let b = LinkNode::start(&network, "10.0.0.2:8300", &peer, peer_keys.clone(), 2);
@@ -212,7 +219,8 @@ async fn disconnect_ends_a_kept_connection_for_good() {
     let network = network();
     let (a, b) = pair(&network);
     a.endpoint.connect(&b.target());
-    let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+    let at_a = a.endpoint.local_addr();
+    let at_b = b.endpoint.local_addr();
     b.path_when(at_a, PeerPath::is_up).await;
     a.path_when(at_b, PeerPath::is_up).await;
     a.endpoint.disconnect(&b.target());
@@ -252,7 +260,8 @@ async fn runs_with_the_same_seed_are_identical() {
         let network = network();
         let (a, b) = pair(&network);
         a.endpoint.connect(&b.target());
-        let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+        let at_a = a.endpoint.local_addr();
+        let at_b = b.endpoint.local_addr();
         let began = Instant::now();
         let mut random = SmallRng::seed_from_u64(seed);
         let mut seen = Vec::new();
@@ -274,9 +283,11 @@ async fn runs_with_the_same_seed_are_identical() {
 #[tokio::test(start_paused = true)]
 async fn spread_retries_are_rare_until_the_last_connection_is_lost() {
     const SPREAD: Duration = Duration::from_secs(3000);
-    let (network, ca) = (network(), authority());
+    let network = network();
+    let ca = authority();
     let [a, b, c] = [1, 2, 3].map(|number| {
-        let (me, addr) = (server("dc1", &format!("s{number}")), format!("10.0.0.{number}:8300"));
+        let me = server("dc1", &format!("s{number}"));
+        let addr = format!("10.0.0.{number}:8300");
         LinkNode::start(&network, &addr, &me, keys(bundle(&ca, &me, &[&ca])), number)
     });
     let [at_a, at_b, at_c] = [&a, &b, &c].map(|node| node.endpoint.local_addr());
@@ -305,7 +316,8 @@ async fn spread_retries_reach_each_peer_while_the_others_stay_down() {
     const SPREAD: Duration = Duration::from_secs(10);
     let network = network();
     let (a, b) = pair(&network);
-    let (at_a, at_b) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+    let at_a = a.endpoint.local_addr();
+    let at_b = b.endpoint.local_addr();
     a.endpoint.spread_retries(SPREAD);
     network.links().cut_one_way(&[at_a.ip()], &[at_b.ip()]);
     for addr in ["10.0.0.0:8300".parse().unwrap(), at_b, "10.0.0.9:8300".parse().unwrap()] {

@@ -18,7 +18,8 @@ const BYTES_PER_SECOND: f64 = 6.25e6;
 
 /// Returns a network whose queues never drop a packet.
 fn thin_network(bytes_per_second: f64) -> SimulatedNetwork {
-    let (bandwidth, queue) = (Some(bytes_per_second as u64), Duration::MAX);
+    let bandwidth = Some(bytes_per_second as u64);
+    let queue = Duration::MAX;
     SimulatedNetwork::new(1, Link { bandwidth, queue, ..Link::LOOPBACK.with_latency(RTT / 2) })
 }
 

@@ -13,8 +13,11 @@ const DELAY_MAX: Duration = Duration::from_millis(1100);
 
 #[tokio::test(start_paused = true)]
 async fn a_new_payload_and_a_removed_authority_do_not_wait_for_the_next_ping() {
-    let (network, old, new) = (network(), authority(), authority());
-    let (a, b) = (identity("dc1", NodeRole::Client, "a"), server("dc1", "b"));
+    let network = network();
+    let old = authority();
+    let new = authority();
+    let a = identity("dc1", NodeRole::Client, "a");
+    let b = server("dc1", "b");
     let agent =
         LinkNode::start(&network, "10.0.0.1:0", &a, keys(bundle(&old, &a, &[&old, &new])), 1);
     let server =

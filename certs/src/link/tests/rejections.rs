@@ -46,7 +46,8 @@ fn expect_b() -> ExpectedPeer {
 fn cases(ca: &Authority) -> Vec<RejectionCase> {
     let foreign = authority();
     let year = Duration::from_secs(u64::from(DAYS) * 24 * 3600);
-    let (a, other) = (server("dc1", "a"), server("dc2", "a"));
+    let a = server("dc1", "a");
+    let other = server("dc2", "a");
     let good = || bundle(ca, &a, &[ca]);
     vec![
         RejectionCase {
@@ -123,7 +124,8 @@ async fn the_caller_learns_why_it_was_rejected() {
 #[tokio::test(start_paused = true)]
 async fn name_constraints_are_enforced() {
     let network = network();
-    let (a, b) = (server("dc1", "a"), server("dc1", "b"));
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
     let make = |name: &str| {
         let names = [name.to_owned()];
         Authority::create_with_uri("test", KeyAlgorithm::Ed25519, start(), DAYS, &names, None)
@@ -148,7 +150,8 @@ async fn name_constraints_are_enforced() {
 async fn a_client_can_not_act_as_a_server() {
     let network = network();
     let ca = authority();
-    let (a, c) = (server("dc1", "a"), identity("dc1", NodeRole::Client, "c"));
+    let a = server("dc1", "a");
+    let c = identity("dc1", NodeRole::Client, "c");
     let node = LinkNode::start(&network, "10.0.0.1:8300", &a, keys(bundle(&ca, &a, &[&ca])), 1);
     let client = LinkNode::start(&network, "10.0.0.2:8300", &c, keys(bundle(&ca, &c, &[&ca])), 2);
     let to = LinkTarget { addr: client.endpoint.local_addr(), expect: expect_b() };

@@ -21,12 +21,14 @@ async fn after_the_first_loss_another_one_costs_no_round_trip_and_each_request_r
     let (a, b) = wan_pair(&network);
     a.endpoint.monitor(&b.target(), HeartbeatRate::Normal);
     open(&a, &b).await;
-    let (here, there) = (a.endpoint.local_addr(), b.endpoint.local_addr());
+    let here = a.endpoint.local_addr();
+    let there = b.endpoint.local_addr();
     // The request, or the reply.
     for (from, to, sent) in [(here, there, Duration::ZERO), (there, here, RTT / 2 - GAP / 2)] {
         for number in 0..10_u8 {
             sleep(Duration::from_secs(2)).await;
-            let (answered, began) = (b.service.answered.load(Ordering::SeqCst), Instant::now());
+            let answered = b.service.answered.load(Ordering::SeqCst);
+            let began = Instant::now();
             let lose = async {
                 if !sent.is_zero() {
                     sleep(sent).await;

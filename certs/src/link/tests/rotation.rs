@@ -18,8 +18,10 @@ use crate::{
 #[tokio::test(start_paused = true)]
 async fn rotating_an_authority_loses_no_request() {
     let network = network();
-    let (old, new) = (authority(), authority());
-    let (a, b) = (server("dc1", "a"), server("dc1", "b"));
+    let old = authority();
+    let new = authority();
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
     let one = LinkNode::start(&network, "10.0.0.1:8300", &a, keys(bundle(&old, &a, &[&old])), 1);
     let two = LinkNode::start(&network, "10.0.0.2:8300", &b, keys(bundle(&old, &b, &[&old])), 2);
     let call = async |body: &[u8]| one.call(&two, ECHO, body).await.unwrap();
@@ -37,7 +39,8 @@ async fn rotating_an_authority_loses_no_request() {
         assert_eq!(one.endpoint.open_connections(), 1, "the connection was closed");
         call(b"both replaced").await;
         // New handshakes use the new keys.
-        let (from, to) = (one.endpoint.local_addr(), two.endpoint.local_addr());
+        let from = one.endpoint.local_addr();
+        let to = two.endpoint.local_addr();
         network.links().cut_one_way(&[from.ip()], &[to.ip()]);
         one.path_when(to, |path| !path.is_up()).await;
         network.links().heal_all();
@@ -56,11 +59,14 @@ async fn rotating_an_authority_loses_no_request() {
 
 #[tokio::test(start_paused = true)]
 async fn changing_the_secret_and_moving_to_an_authority_lose_no_request() {
-    let (network, ca, dir) = (network(), authority(), tempfile::tempdir().unwrap());
+    let network = network();
+    let ca = authority();
+    let dir = tempfile::tempdir().unwrap();
     let ca_file = dir.path().join("ca");
     fs::write(&ca_file, ca.certificate_pem()).unwrap();
     let files = |name: &str| {
-        let (own, file) = (bundle(&ca, &server("dc1", name), &[]), dir.path().join(name));
+        let own = bundle(&ca, &server("dc1", name), &[]);
+        let file = dir.path().join(name);
         fs::write(&file, own.certificates + &own.key).unwrap();
         KeyFiles { certificate: file.clone(), key: file, authorities: vec![ca_file.clone()] }
     };
@@ -103,7 +109,8 @@ async fn changing_the_secret_and_moving_to_an_authority_lose_no_request() {
 #[tokio::test(start_paused = true)]
 async fn a_certificate_of_another_node_is_not_loaded() {
     let ca = authority();
-    let (a, b) = (server("dc1", "a"), server("dc1", "b"));
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
     let keys = keys(bundle(&ca, &a, &[&ca]));
     let error = keys.replace(bundle(&ca, &b, &[&ca])).unwrap_err();
     assert!(matches!(error, CertError::IdentityMismatch { .. }), "{error}");

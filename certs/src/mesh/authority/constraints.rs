@@ -66,7 +66,8 @@ fn permits(
 
 /// A domain with a leading dot only has its subdomains.
 fn is_within(name: &str, domain: &str) -> bool {
-    let (name, domain) = (name.to_ascii_lowercase(), domain.to_ascii_lowercase());
+    let name = name.to_ascii_lowercase();
+    let domain = domain.to_ascii_lowercase();
     domain.is_empty()
         || name == domain
         || name.ends_with(&format!(".{}", domain.trim_start_matches('.')))

@@ -19,7 +19,8 @@ fn root() -> MeshAuthority {
 }
 
 fn service(name: &str, issuer: &MeshAuthority, trusted: &MeshAuthority) -> MeshTls {
-    let (key, dc) = (MeshKey::generate().unwrap(), Datacenter::new("dc1").unwrap());
+    let key = MeshKey::generate().unwrap();
+    let dc = Datacenter::new("dc1").unwrap();
     let identity = ServiceIdentity { trust_domain: "x.consul".into(), dc, service: name.into() };
     let certificates =
         issuer.sign_leaf_for_hosts(&key.public_der, &identity, &[], WallClock::System.now(), DAY);
@@ -53,7 +54,8 @@ async fn meet(
 #[tokio::test]
 async fn the_server_learns_the_source_and_speaks_the_offered_protocol() {
     let root = root();
-    let (web, db) = (service("web", &root, &root), service("db", &root, &root));
+    let web = service("web", &root, &root);
+    let db = service("db", &root, &root);
     for offered in [MeshProtocol::Bare, MeshProtocol::Confirmed] {
         let (protocol, source) = meet(&web, DB, offered, &db).await;
         assert_eq!((protocol.unwrap(), source.unwrap().as_str()), (offered, "web"));
@@ -63,7 +65,8 @@ async fn the_server_learns_the_source_and_speaks_the_offered_protocol() {
 #[tokio::test]
 async fn a_client_accepts_its_destination_in_any_letter_case() {
     let root = root();
-    let (web, server) = (service("web", &root, &root), service("Übersicht", &root, &root));
+    let web = service("web", &root, &root);
+    let server = service("Übersicht", &root, &root);
     let wanted = Destination { service: "üBERSICHT", ..DB };
     meet(&web, wanted, MeshProtocol::Confirmed, &server).await.0.unwrap();
 }
@@ -71,7 +74,8 @@ async fn a_client_accepts_its_destination_in_any_letter_case() {
 #[tokio::test]
 async fn a_client_rejects_another_service_and_another_datacenter() {
     let root = root();
-    let (web, db) = (service("web", &root, &root), service("db", &root, &root));
+    let web = service("web", &root, &root);
+    let db = service("db", &root, &root);
     for wanted in [Destination { service: "bank", ..DB }, Destination { dc: "dc2", ..DB }] {
         let error = meet(&web, wanted, MeshProtocol::Confirmed, &db).await.0.unwrap_err();
         assert!(
@@ -82,9 +86,11 @@ async fn a_client_rejects_another_service_and_another_datacenter() {
 
 #[tokio::test]
 async fn both_sides_report_a_certificate_of_another_root() {
-    let (root, other) = (root(), root());
+    let other = root();
+    let root = root();
     for (web_issuer, db_issuer) in [(&other, &root), (&root, &other)] {
-        let (web, db) = (service("web", web_issuer, &root), service("db", db_issuer, &root));
+        let web = service("web", web_issuer, &root);
+        let db = service("db", db_issuer, &root);
         let outcome = meet(&web, DB, MeshProtocol::Confirmed, &db).await;
         let (Err(HandshakeError::Certificate(_)), Err(HandshakeError::Certificate(_))) = outcome
         else {

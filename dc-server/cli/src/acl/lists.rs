@@ -104,7 +104,8 @@ pub(super) static SERVICE_IDENTITIES: List = List {
     merge: "merge-service-identities",
     identity: &["ServiceName"],
     show: |entry| {
-        let (name, places) = (text(entry, "ServiceName"), datacenters(entry));
+        let name = text(entry, "ServiceName");
+        let places = datacenters(entry);
         vec![format!("{name} (Datacenters: {places})")]
     },
 };
@@ -121,7 +122,8 @@ pub(super) static NODE_IDENTITIES: List = List {
     merge: "merge-node-identities",
     identity: &["NodeName", "Datacenter"],
     show: |entry| {
-        let (name, dc) = (text(entry, "NodeName"), text(entry, "Datacenter"));
+        let name = text(entry, "NodeName");
+        let dc = text(entry, "Datacenter");
         vec![format!("{name} (Datacenter: {dc})")]
     },
 };
@@ -176,7 +178,8 @@ impl List {
         let mut flags: Vec<Flag> = self.flags.iter().map(|flag| flag.plain).collect();
         if let Some(update) = update {
             for flag in self.flags {
-                let (append, replace) = (flag.append, flag.replace);
+                let append = flag.append;
+                let replace = flag.replace;
                 flags.extend((has_both || update == ListUpdate::Replace).then_some(append));
                 flags.extend((has_both || update == ListUpdate::Append).then_some(replace));
             }
@@ -199,7 +202,8 @@ impl List {
         record: &mut Map<String, Value>,
     ) -> anyhow::Result<()> {
         let plain = if args.is_set(self.merge) { ListUpdate::Append } else { update };
-        let (mut append, mut replace) = (Vec::new(), Vec::new());
+        let mut append = Vec::new();
+        let mut replace = Vec::new();
         for flag in self.flags {
             for (name, update) in [
                 (flag.plain.name, plain),

@@ -59,7 +59,8 @@ mod tests {
         let path = dir.path().join("token");
         fs::write(&path, "\u{feff}from-file\r\n").unwrap();
         let path = path.to_str().unwrap();
-        let (file, value) = (("CONSUL_HTTP_TOKEN_FILE", path), ("CONSUL_HTTP_TOKEN", "variable"));
+        let file = ("CONSUL_HTTP_TOKEN_FILE", path);
+        let value = ("CONSUL_HTTP_TOKEN", "variable");
         for (args, env, expected) in [
             (&["-token=flag", "-token-file", path][..], &[][..], "from-file"),
             (&["-token=flag"], &[file, value], "flag"),

@@ -48,7 +48,8 @@ impl CaptureDir {
     pub(super) fn pack(self) -> anyhow::Result<PathBuf> {
         let archive = with_suffix(&self.0, ".tar.gz");
         self.write_archive(&archive).with_context(|| {
-            let (archive, files) = (archive.display(), self.0.display());
+            let archive = archive.display();
+            let files = self.0.display();
             format!("cannot write {archive}; the files remain in {files}")
         })?;
         fs::remove_dir_all(&self.0)?;

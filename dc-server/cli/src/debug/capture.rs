@@ -122,7 +122,8 @@ impl<'a> Capture<'a> {
         let mut agent = self.agent.another();
         let mut ticks = interval(pause);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut failed, mut last_error) = (0, None);
+        let mut failed = 0;
+        let mut last_error = None;
         while timeout_at(end, ticks.tick()).await.is_ok() {
             let metrics =
                 agent.send(ApiRequest::get("/v1/agent/metrics", &[]), REQUEST_TIMEOUT).await;

@@ -131,7 +131,8 @@ async fn follow(
     let failures = first.kinds.iter().filter(|(_, report)| !report.failed.is_empty());
     let mut failed: BTreeSet<RecordKind> = failures.map(|(kind, _)| *kind).collect();
     let mut changed = std::mem::take(&mut failed);
-    let (mut next_copy, mut next_renewal) = (Instant::now(), Instant::now() + RENEW_INTERVAL);
+    let mut next_copy = Instant::now();
+    let mut next_renewal = Instant::now() + RENEW_INTERVAL;
     loop {
         tokio::select! {
             biased;
@@ -250,7 +251,8 @@ impl Watch {
     fn changed(mut self) -> WatchFuture {
         Box::pin(async move {
             loop {
-                let (known, started) = (self.index, Instant::now());
+                let known = self.index;
+                let started = Instant::now();
                 match self.poll().await {
                     Ok(()) if self.index != known => return (self, Ok(())),
                     Ok(()) => {

@@ -35,7 +35,8 @@ impl<'a> Plan<'a> {
         let mut deletions = Vec::new();
         let only_here = causeway.iter().filter(|(id, _)| !consul.contains_key(*id));
         for (id, record) in consul.iter().chain(only_here) {
-            let (source, target) = (consul.get(id), causeway.get(id));
+            let source = consul.get(id);
+            let target = causeway.get(id);
             let content = |record: Option<&Record>| record.map(|record| record.fingerprint);
             let has_other_holder =
                 source.is_some_and(|it| it.holder() != target.map_or("", Record::holder));
@@ -111,7 +112,8 @@ mod tests {
         let Plan { changes, locks, kept, .. } =
             Plan::new(RecordKind::Key, [&consul, &causeway], &authors, ConflictPolicy::Keep);
         let changes: Vec<_> = changes.iter().map(|it| (it.verb, it.record.name())).collect();
-        let (write, delete) = (ChangeVerb::Write, ChangeVerb::Delete);
+        let write = ChangeVerb::Write;
+        let delete = ChangeVerb::Delete;
         assert_eq!(changes, [(write, "b"), (write, "e"), (delete, "c")]);
         assert_eq!(locks, [&consul["free"]]);
         let expected = [

@@ -46,7 +46,8 @@ pub(super) async fn check(
         from == to,
         "the agent of Consul belongs to datacenter {from}, that of Causeway to {to}: use agents of the same datacenter"
     );
-    let (source, is_primary) = (servers(consul, "ID").await?, primary.is_empty() || primary == to);
+    let source = servers(consul, "ID").await?;
+    let is_primary = primary.is_empty() || primary == to;
     let mut notes = Vec::new();
     if !is_primary {
         notes.push(format!(

@@ -145,7 +145,8 @@ impl Transfer {
         let (consul, causeway) = self.read(kind).await?;
         // After the records: it knows the author of all that were read.
         let authors = Authors::read(&mut self.causeway).await?;
-        let (source, target) = (&*consul.records, &*causeway.records);
+        let source = &*consul.records;
+        let target = &*causeway.records;
         let Plan { changes, obstacles, locks, kept } =
             Plan::new(kind, [source, target], &authors, self.conflicts);
         let mut report = KindReport {

@@ -93,7 +93,8 @@ fn from_files(call: &mut Invocation<'_>) -> anyhow::Result<Vec<Value>> {
 
 /// Returns false if there is no intention with the same source and destination.
 fn replace(client: &mut ApiClient, intention: &Value) -> anyhow::Result<bool> {
-    let (source, destination) = (service(intention, "Source"), service(intention, "Destination"));
+    let source = service(intention, "Source");
+    let destination = service(intention, "Destination");
     let names = pair(&source, &destination);
     let Some(existing) = read(client, EXACT, &names)? else { return Ok(false) };
     let body = intention.to_string();

@@ -253,7 +253,8 @@ mod tests {
     }
 
     fn set(value: &str, index: u64) -> KvWrite {
-        let (key, value) = ("a/.lock".to_owned(), value.to_owned());
+        let key = "a/.lock".to_owned();
+        let value = value.to_owned();
         KvWrite::Set { key, flags: SEMAPHORE, value, index }
     }
 
@@ -311,7 +312,8 @@ mod tests {
 
     #[test]
     fn conflicting_uses_are_errors() {
-        let (exclusive, semaphore) = (LockKeys::new("a", 1), LockKeys::new("a", 2));
+        let exclusive = LockKeys::new("a", 1);
+        let semaphore = LockKeys::new("a", 2);
         let own = entry("a/s1", SEMAPHORE, "", "s1");
         let acquire = |keys: &LockKeys, flags, value| {
             let entries = [entry("a/.lock", flags, value, ""), own.clone()];

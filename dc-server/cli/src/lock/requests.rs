@@ -105,7 +105,8 @@ impl LockRequest {
     async fn send(&self, agent: &mut AgentConnection) -> Result<ApiResponse, RequestError> {
         let query: Vec<(&str, &str)> =
             self.query.iter().map(|(name, value)| (*name, value.as_str())).collect();
-        let (method, body) = (self.method.clone(), Bytes::from(self.body.clone()));
+        let method = self.method.clone();
+        let body = Bytes::from(self.body.clone());
         let request = ApiRequest { method, path: &self.path, query: &query, body };
         let response = agent.send(request, self.timeout).await;
         let response = response.map_err(|error| RequestError::Temporary(format!("{error:#}")))?;

@@ -43,7 +43,9 @@ where
     let settings = Settings { give_up_at: None, monitor_retries: u32::MAX };
     let (mut engine, first) = LockEngine::start(keys, settings, session);
     let stop = shutdown.child_token();
-    let (mut task, mut running, mut result) = (Some(task), None as RunningTask<'a, T>, None);
+    let mut task = Some(task);
+    let mut running = None as RunningTask<'a, T>;
+    let mut result = None;
     let mut is_shutting_down = false;
     let mut outputs = vec![first];
     loop {

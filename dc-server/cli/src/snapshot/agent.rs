@@ -172,7 +172,8 @@ async fn save_in_turns(
     let max_failures = settings.max_failures;
     while !shutdown.is_cancelled() {
         info!(key = settings.lock_key, "waiting to obtain leadership");
-        let (key, session) = (&settings.lock_key, "Consul Snapshot Agent");
+        let key = &settings.lock_key;
+        let session = "Consul Snapshot Agent";
         let outcome = run_locked(agent.another(), key, session, shutdown, |stop| {
             saver.run(interval, max_failures, status, stop)
         });

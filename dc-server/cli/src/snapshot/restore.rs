@@ -81,7 +81,8 @@ fn describe(report: &ConversionReport) -> String {
         let counts: Vec<_> = counts.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         if counts.is_empty() { "none".to_owned() } else { counts.join(", ") }
     };
-    let (converted, skipped) = (counts(&report.converted), counts(&report.skipped));
+    let converted = counts(&report.converted);
+    let skipped = counts(&report.skipped);
     let mut text = format!("Records of Consul: {converted}\nSkipped: {skipped}");
     for note in &report.notes {
         text += &format!("\n  {note}");

@@ -22,7 +22,8 @@ fn an_external_authority_keeps_the_other_settings() {
         std::fs::write(dir.path().join(name), content).unwrap();
         format!("-{name}={}", dir.path().join(name).display())
     };
-    let (certificate, key) = (flag("root-cert-file", "CERT"), flag("private-key-file", "KEY"));
+    let certificate = flag("root-cert-file", "CERT");
+    let key = flag("private-key-file", "KEY");
     let args = ["connect", "ca", "set-config", &certificate, &key];
     assert_exchange(
         &args,

@@ -223,7 +223,8 @@ fn readiness_names_what_would_fail() {
 fn drains_are_started_shown_and_resumed() {
     let drain = r#"{"Datacenter":"dc2","State":"draining","Share":40,"ExpiresMs":1766412130000,
         "Paused":"web: 7 of 10 instances outside of dc2 pass","Reason":"new switches","Services":["web"]}"#;
-    let (started, all) = (format!(r#"{{"Drain":{drain},"Objections":[]}}"#), format!("[{drain}]"));
+    let started = format!(r#"{{"Drain":{drain},"Objections":[]}}"#);
+    let all = format!("[{drain}]");
     assert_exchange(
         &["federation", "drain", "-over=10m", "-expires=3h", "-reason=new switches", "dc2"],
         &[(200, &started)],

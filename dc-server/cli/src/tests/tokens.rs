@@ -51,9 +51,11 @@ fn empty_token_file_is_an_error() {
 #[test]
 fn login_writes_a_private_file_and_logout_deletes_the_token() {
     let dir = tempfile::tempdir().unwrap();
-    let (bearer, sink) = (dir.path().join("jwt"), dir.path().join("new/consul.token"));
+    let bearer = dir.path().join("jwt");
+    let sink = dir.path().join("new/consul.token");
     std::fs::write(&bearer, "ey.J\n").unwrap();
-    let (bearer, sink) = (bearer.to_str().unwrap(), sink.to_str().unwrap());
+    let bearer = bearer.to_str().unwrap();
+    let sink = sink.to_str().unwrap();
     let (addr, server) = agent(&[(200, r#"{"SecretID":"b78d"}"#)]);
     let args = ["login", "-method=ci", "-meta=pod=web", "-bearer-token-file", bearer];
     let args = [&args[..], &["-token-sink-file", sink]].concat();

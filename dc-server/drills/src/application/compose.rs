@@ -157,7 +157,8 @@ impl ComposeTarget {
     /// Reads the state of the containers. A restarted one gets a new companion, and all get their routes.
     async fn refresh(&mut self) -> Result<Vec<TargetEvent>, ApplicationError> {
         let ids = Vec::from_iter(self.members.iter().map(|member| member.id().to_owned()));
-        let (mut events, mut restarted) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut restarted = Vec::new();
         for (index, now) in container::inspect(&ids).await?.into_iter().enumerate() {
             let member = &mut self.members[index];
             let before = std::mem::replace(&mut member.container, now);

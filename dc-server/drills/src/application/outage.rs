@@ -61,7 +61,9 @@ pub(super) fn outages(attempts: &[Attempt], calm: Duration) -> Vec<Outage> {
             }
             (AttemptResult::Failed(error), None) => {
                 first_index = index;
-                let (from, to, first_error) = (attempt.start, attempt.end, error.clone());
+                let from = attempt.start;
+                let to = attempt.end;
+                let first_error = error.clone();
                 outages.push(Outage {
                     from,
                     to,

@@ -168,7 +168,8 @@ impl DataProbe {
             let missing = "is missing: a data probe needs write = { … } and list = { … }";
             section.section(key)?.ok_or_else(|| section.error(key, missing))
         };
-        let (write, list) = (ProbeCheck::parse(&part("write")?, &[])?, part("list")?);
+        let write = ProbeCheck::parse(&part("write")?, &[])?;
+        let list = part("list")?;
         if write.with_record(0) == write {
             return Err(section.error("write", format!("must contain {RECORD} for the number")));
         }
@@ -378,7 +379,8 @@ mod tests {
     fn a_url_is_a_probe_whose_name_has_no_password() {
         assert_eq!(Probe::from_url("http://me:secret@a/b@c").unwrap().name, "http://a/b@c");
         assert!(Probe::from_url("tcp://db:5432").is_ok() && Probe::from_url("db:5432").is_err());
-        let (name, server) = ("web.consul".to_owned(), Some("dns:53".to_owned()));
+        let name = "web.consul".to_owned();
+        let server = Some("dns:53".to_owned());
         assert_eq!(
             Probe::from_url("dns://dns/web.consul").unwrap().check.action,
             ProbeAction::Network(NetworkRequest::Dns { name, server })

@@ -48,7 +48,8 @@ impl FaultPrograms {
         token: Option<String>,
         commands: ProgramCommands,
     ) -> Result<Self, ApplicationError> {
-        let (mut agents, mut datacenters) = (Vec::new(), BTreeSet::new());
+        let mut agents = Vec::new();
+        let mut datacenters = BTreeSet::new();
         for address in addresses {
             let error = |reason| ApplicationError::Agent { agent: format!("at {address}"), reason };
             let token = token.clone();

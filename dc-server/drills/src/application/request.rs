@@ -112,7 +112,8 @@ impl HttpRequest {
 
     async fn send(&self) -> Result<Reply, String> {
         let (uri, request) = self.build()?;
-        let (host, is_tls) = (uri.host().unwrap_or_default(), uri.scheme_str() == Some("https"));
+        let host = uri.host().unwrap_or_default();
+        let is_tls = uri.scheme_str() == Some("https");
         let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
         let stream = connect(&format!("{host}:{port}")).await?;
         let reply = if is_tls {

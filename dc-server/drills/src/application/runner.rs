@@ -83,7 +83,8 @@ pub async fn run<T: FaultTarget>(
     context: &RunContext<'_>,
 ) -> Result<ApplicationHistory, ApplicationError> {
     target.prepare(&Vec::from_iter(drill.script.faults()), &drill.probes).await?;
-    let (start, layout) = (Instant::now(), target.layout().clone());
+    let start = Instant::now();
+    let layout = target.layout().clone();
     let left_out = drill.left_out.iter().map(|line| format!("Left out: {line}"));
     let mut runner = Runner {
         drill,
@@ -101,7 +102,8 @@ pub async fn run<T: FaultTarget>(
         events: Vec::new(),
         notes: layout.notes.into_iter().chain(left_out).collect(),
     };
-    let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
+    let mut tasks = JoinSet::new();
+    let stop = CancellationToken::new();
     let measured_from = match runner.run_steps(&mut tasks, &stop).await {
         Ok(measured_from) => measured_from,
         Err(error) => {
@@ -157,7 +159,8 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
                 during,
                 last: prober.list().await,
             });
-        let (observations, lookups) = (seen.health, seen.lookups);
+        let observations = seen.health;
+        let lookups = seen.lookups;
         ApplicationHistory {
             probes: join_all(probes).await,
             causeway: DrillHistory { observations, lookups, ended, ..self.history },
@@ -210,8 +213,9 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
         part: &DrillFault,
     ) -> Result<usize, ApplicationError> {
         self.pause("probing", Duration::ZERO).await?;
-        let (index, what, started_at) =
-            (self.history.faults.len(), part.to_string(), self.start.elapsed());
+        let index = self.history.faults.len();
+        let what = part.to_string();
+        let started_at = self.start.elapsed();
         self.history.faults.push(InjectedFault {
             what: what.clone(),
             started_at,
@@ -282,7 +286,8 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
         let report = agent.api.get(&target.path()).await;
         let predictions = report
             .and_then(|it| forecast::predictions(&it, &target, &self.observer.services, |_| false));
-        let (index, now) = (self.history.faults.len(), self.start.elapsed());
+        let index = self.history.faults.len();
+        let now = self.start.elapsed();
         self.history.forecasts.push(RecordedForecast::new(target, index, now, predictions));
     }
 

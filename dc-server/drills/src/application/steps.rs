@@ -97,7 +97,8 @@ fn plan_of(datacenters: &[Datacenter]) -> TopologyPlan {
 /// Parses the steps of a file without an application, so that all names are accepted.
 pub fn parse_alone(name: &str, text: &str) -> Result<DrillScript, DocumentError> {
     let datacenters = Vec::from_iter(["dc1", "dc2"].iter().filter_map(|it| it.parse().ok()));
-    let (plan, dc) = (&plan_of(&datacenters), &datacenters[1]);
+    let plan = &plan_of(&datacenters);
+    let dc = &datacenters[1];
     DrillScript::parse(name, text, ScriptContext { plan, dc, names: KnownNames::None })
 }
 
@@ -117,7 +118,8 @@ impl ApplicationDrill {
                 return Err(StepsError::DoesNotApply(reason.to_owned()));
             }
         };
-        let (mut actions, mut left_out) = (Vec::new(), Vec::new());
+        let mut actions = Vec::new();
+        let mut left_out = Vec::new();
         let mut has_fault = false;
         script.steps.retain(|step| {
             let verdict = match step {
@@ -168,7 +170,8 @@ fn blind_spot(
     script: &DrillScript,
     layout: &ApplicationLayout,
 ) -> Option<String> {
-    let (PlacedProbe { probe, origin }, members) = (placed, layout.members.as_ref()?);
+    let PlacedProbe { probe, origin } = placed;
+    let members = layout.members.as_ref()?;
     let has = |names: &[&str]| script.faults().any(|fault| names.contains(&fault.kind().name));
     let is_tcp = matches!(probe.check.action, ProbeAction::Network(NetworkRequest::Tcp(_)));
     let is_placed = |name: &String| members.values().any(|all| all.names().any(|it| it == *name));

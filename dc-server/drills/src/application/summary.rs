@@ -105,7 +105,8 @@ fn seen(history: &DrillHistory, at: Duration, who: &str, what: &str) -> DrillEve
 
 /// Adds the recovery time of a probe.
 fn add_outages(report: &mut DrillReport, history: &ProbeHistory, faults: &DrillHistory) {
-    let (Probe { name, outage_max, .. }, outages) = (&history.probe, history.outages());
+    let Probe { name, outage_max, .. } = &history.probe;
+    let outages = history.outages();
     let count = |result: fn(&AttemptResult) -> bool| {
         history.attempts.iter().filter(|it| result(&it.result)).count()
     };
@@ -192,7 +193,8 @@ fn add_records(
 ) {
     let name = &history.probe.name;
     let mut limit = |what: &str, max: u16, measured: String, met: bool| {
-        let (what, limit) = (format!("{what} of {name}"), format!("at most {max}"));
+        let what = format!("{what} of {name}");
+        let limit = format!("at most {max}");
         report.limits.push(LimitResult { what, limit, measured, met });
     };
     let last = match &history.last.counts {
@@ -236,7 +238,8 @@ fn add_records(
 }
 
 fn describe_records(history: &ProbeHistory, audit: &RecordAudit, faults: &DrillHistory) -> String {
-    let (name, acknowledged) = (&history.probe.name, audit.acknowledged);
+    let name = &history.probe.name;
+    let acknowledged = audit.acknowledged;
     let list = |records: &[u32]| list_records(records, &history.attempts, faults);
     let mut answer = match audit.lost.len() {
         0 => format!("{name} lost none of {acknowledged} acknowledged records."),
@@ -246,7 +249,8 @@ fn describe_records(history: &ProbeHistory, audit: &RecordAudit, faults: &DrillH
         ),
     };
     if !audit.missing.is_empty() {
-        let (count, list) = (audit.missing.len(), list(&audit.missing));
+        let count = audit.missing.len();
+        let list = list(&audit.missing);
         answer += &format!(
             " A permanent fault would have lost at least {count} that only came back with its end: {list}."
         );
@@ -270,7 +274,8 @@ fn list_records(records: &[u32], attempts: &[Attempt], history: &DrillHistory) -
         let attempt = attempts.iter().find(|attempt| attempt.record.as_ref() == record);
         attempt.map_or(0.0, |attempt| history.seconds_since_fault(attempt.start))
     };
-    let (first, last) = (time(records.first()), time(records.last()));
+    let first = time(records.first());
+    let last = time(records.last());
     let ranges = records::format_ranges(records, RANGES_MAX);
     match records {
         [_] => format!("{ranges}, written at second {first:.1}"),

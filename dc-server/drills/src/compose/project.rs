@@ -95,7 +95,8 @@ fn name(node: &NodeLayout) -> String {
 /// Returns the service of a node. `front` is the index of its datacenter if the node is published
 /// on the host.
 fn node_service(node: &NodeLayout, published: Option<usize>) -> String {
-    let (name, NodeLayout { dc, ip, wan, .. }) = (name(node), node);
+    let name = name(node);
+    let NodeLayout { dc, ip, wan, .. } = node;
     let mut out = format!("  {name}:\n    <<: *node\n    hostname: {name}\n");
     let config = format!("./{dc}/{}:/config:ro", node.name);
     let _ = writeln!(
@@ -104,7 +105,8 @@ fn node_service(node: &NodeLayout, published: Option<usize>) -> String {
     );
     out += &networks(dc, *ip, Some(*wan).filter(|_| node.role == NodeRole::Server));
     if let Some(nth) = published {
-        let (http, dns) = (FIRST_HTTP_HOST_PORT + nth, FIRST_DNS_HOST_PORT + nth);
+        let http = FIRST_HTTP_HOST_PORT + nth;
+        let dns = FIRST_DNS_HOST_PORT + nth;
         let _ = writeln!(
             out,
             "    ports: [\"127.0.0.1:{http}:{HTTP_PORT}\", \"127.0.0.1:{dns}:{DNS_PORT}/udp\", \"127.0.0.1:{dns}:{DNS_PORT}/tcp\"]"

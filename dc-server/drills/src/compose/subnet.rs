@@ -93,8 +93,8 @@ mod tests {
 
     #[test]
     fn largest_plan_fits() {
-        let (dc, node) =
-            (DATACENTERS_MAX - 1, usize::from(SERVERS_MAX + CLIENTS_MAX + GATEWAYS_MAX) - 1);
+        let dc = DATACENTERS_MAX - 1;
+        let node = usize::from(SERVERS_MAX + CLIENTS_MAX + GATEWAYS_MAX) - 1;
         let NodeAddresses { lan, wan, .. } = DEFAULT.addresses(dc, node);
         assert_eq!(
             (lan.to_string(), wan.to_string()),

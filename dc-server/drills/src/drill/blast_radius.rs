@@ -100,7 +100,8 @@ pub fn of_link_fault(
             |dc: &Datacenter| labels.iter().any(|label| datacenter_of(label) == dc.as_str());
         inventory.keys().filter(|dc| is_affected(dc)).cloned().collect_set()
     };
-    let (senders, receivers) = (datacenters(from), datacenters(to));
+    let senders = datacenters(from);
+    let receivers = datacenters(to);
     for one in &senders {
         for other in receivers.iter().filter(|other| *other != one) {
             // Responses need the opposite direction.
@@ -245,7 +246,8 @@ mod tests {
 
     fn fault(affected: AffectedTargets) -> InjectedFault {
         let second = Duration::from_secs;
-        let (cleared, recovered) = (Some(second(20)), Some(second(22)));
+        let cleared = Some(second(20));
+        let recovered = Some(second(22));
         InjectedFault {
             started_at: second(10),
             injected_at: second(10),
@@ -312,7 +314,8 @@ mod tests {
 
     #[test]
     fn second_killed_server_costs_the_quorum() {
-        let (one, other) = (labels(&["server-2.a"]), labels(&["server-3.a"]));
+        let one = labels(&["server-2.a"]);
+        let other = labels(&["server-3.a"]);
         let down = BTreeSet::new();
         assert!(of_node_fault(kind("kill"), &one, &down, &inventory()).leaderless.is_empty());
         let affected = of_node_fault(kind("kill"), &other, &one, &inventory());
@@ -344,7 +347,8 @@ mod tests {
 
     #[test]
     fn cut_link_affects_both_ends_and_latency_nobody() {
-        let (one, other) = (labels(&["server-1.a"]), labels(&["server-1.b", "server-2.b"]));
+        let one = labels(&["server-1.a"]);
+        let other = labels(&["server-1.b", "server-2.b"]);
         let cut = fault(of_link_fault(&one, &other, LinkQuality::CUT, &inventory()));
         assert!(explains(&cut, "server-2.a", "b", 15) && explains(&cut, "server-3.b", "a", 15));
         assert!(!explains(&cut, "server-2.a", "a", 15));

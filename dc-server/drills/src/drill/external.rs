@@ -155,7 +155,8 @@ pub async fn remove_test_data(http: &HttpClient, targets: &DrillTargets) -> Vec<
         let mut removed = false;
         for via in targets.agents_serving(&dc) {
             let path = format!("/v1/kv/{KEY_PREFIX}?recurse&dc={dc}");
-            let (method, body) = (Method::DELETE, Bytes::new());
+            let method = Method::DELETE;
+            let body = Bytes::new();
             let answer = http.send(via.http, method, &path, body, ANSWER_TIMEOUT).await;
             removed = answer.is_ok_and(|answer| answer.status.is_success());
             if removed {

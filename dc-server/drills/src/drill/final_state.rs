@@ -43,10 +43,12 @@ impl UsageBaseline {
         for (label, now) in now {
             let Some(before) = self.0.get(label) else { continue };
             if now.resident_bytes > 2 * before.resident_bytes + GROWTH_BYTES {
-                let (before, now) = (before.resident_bytes >> 20, now.resident_bytes >> 20);
+                let before = before.resident_bytes >> 20;
+                let now = now.resident_bytes >> 20;
                 grown.push(format!("{label}: memory grew from {before} to {now} MiB"));
             } else if now.descriptors > 2 * before.descriptors + GROWTH_DESCRIPTORS {
-                let (before, now) = (before.descriptors, now.descriptors);
+                let before = before.descriptors;
+                let now = now.descriptors;
                 grown.push(format!("{label}: open files grew from {before} to {now}"));
             }
         }

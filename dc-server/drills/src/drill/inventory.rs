@@ -23,7 +23,8 @@ use crate::{
 pub fn targets(layout: &FederationLayout) -> DrillTargets {
     let agents = layout.nodes.iter().map(|node| {
         let dns = Some(SocketAddr::from((node.ip, DNS_PORT)));
-        let (dc, label) = (node.dc.clone(), node.label());
+        let dc = node.dc.clone();
+        let label = node.label();
         Arc::new(AgentEndpoint { dc, label, role: node.role, http: node.http(), dns })
     });
     let services = layout.services.iter().map(|service| {
@@ -32,13 +33,15 @@ pub fn targets(layout: &FederationLayout) -> DrillTargets {
         (service.name.as_str().into(), found_in)
     });
     let instances = layout.instances.iter().flat_map(|instance| {
-        let (dc, label) = (instance.dc.clone(), instance.label().into());
+        let dc = instance.dc.clone();
+        let label = instance.label().into();
         let callers = match layout.failover_of(&instance.service) {
             PlannedFailover::Nearest => layout.datacenters(),
             PlannedFailover::To(order) if order.contains(&dc) => layout.datacenters(),
             PlannedFailover::To(_) | PlannedFailover::None => vec![dc.clone()],
         };
-        let (service, agent) = (instance.service.as_str().into(), instance.agent.wan_name(&dc));
+        let service = instance.service.as_str().into();
+        let agent = instance.agent.wan_name(&dc);
         let target = TargetInstance { dc, service, label, agent, callers };
         let outside =
             layout.has_callers.then(|| (border::outside(instance.http()), target.clone()));

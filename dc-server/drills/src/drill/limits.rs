@@ -112,7 +112,8 @@ fn none_of(what: &str, found: &[String], count: usize) -> LimitResult {
 /// Limits for the time until requests to a lost datacenter fail, before and after the receiving
 /// server detected the loss.
 fn lost_requests(history: &DrillHistory) -> Vec<LimitResult> {
-    let (mut before, mut after) = (Vec::new(), Vec::new());
+    let mut before = Vec::new();
+    let mut after = Vec::new();
     for operation in &history.operations {
         let RecordedOperation { via, to, start, end, .. } = operation;
         let fault = history.faults.iter().find(|fault| {
@@ -144,7 +145,8 @@ fn lost_requests(history: &DrillHistory) -> Vec<LimitResult> {
             let mut times: Vec<Duration> = operations.iter().map(|op| op.duration()).collect();
             times.sort_unstable();
             let duration = percentile(&times, percent);
-            let (count, millis) = (times.len(), duration.as_secs_f64() * 1000.0);
+            let count = times.len();
+            let millis = duration.as_secs_f64() * 1000.0;
             let slowest =
                 operations.iter().max_by_key(|op| op.duration()).filter(|_| duration > limit);
             let slowest = slowest.map(|op| format!("; slowest: {}", describe(history, op)));
@@ -430,8 +432,8 @@ mod tests {
     fn a_loss_is_not_detected_while_a_third_datacenter_offers_a_detour() {
         let mut history = sample::history();
         history.operations.iter_mut().find(|op| op.end == ms(15_010)).unwrap().end = ms(15_060);
-        let (dc3, healthy): (Datacenter, _) =
-            ("dc3".parse().unwrap(), sample::observation(0, "healthy"));
+        let dc3: Datacenter = "dc3".parse().unwrap();
+        let healthy = sample::observation(0, "healthy");
         history.datacenters.push(dc3.clone());
         history.observations.push(HealthObservation { of: dc3.clone(), ..healthy.clone() });
         history.observations.push(HealthObservation { by: dc3.clone(), ..healthy });

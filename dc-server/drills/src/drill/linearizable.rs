@@ -431,7 +431,9 @@ mod tests {
     /// the responses are dropped.
     fn simulate(seed: u64, count: usize, loss_percent: u32) -> Vec<RegisterCall> {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let (mut state, mut clock, mut value) = (None, 0_u64, 0_u64);
+        let mut state = None;
+        let mut clock = 0_u64;
+        let mut value = 0_u64;
         let mut open: Vec<(RegisterCall, bool)> = Vec::new();
         let mut done = Vec::new();
         while done.len() < count {

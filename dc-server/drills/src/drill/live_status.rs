@@ -213,7 +213,8 @@ fn micros(time: Duration) -> u64 {
 fn latest_or_missing(
     all: impl Iterator<Item = Result<Duration, String>>,
 ) -> Result<Duration, Vec<String>> {
-    let (mut last, mut missing) = (Duration::ZERO, Vec::new());
+    let mut last = Duration::ZERO;
+    let mut missing = Vec::new();
     for one in all {
         match one {
             Ok(since) => last = last.max(since),

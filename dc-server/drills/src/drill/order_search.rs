@@ -86,7 +86,9 @@ pub fn find_order<M: CallModel>(model: &M, steps_max: usize) -> Result<(), Searc
         let next = model.candidates(&placed, &state);
         SearchFrame { placed, state, next }
     };
-    let (mut order, mut longest, mut placed_known) = (Vec::new(), Vec::new(), 0);
+    let mut order = Vec::new();
+    let mut longest = Vec::new();
+    let mut placed_known = 0;
     let mut visited = HashSet::new();
     let mut stack = vec![frame(PlacedCalls::default(), M::State::default())];
     for _ in 0..=steps_max {

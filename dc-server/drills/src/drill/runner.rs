@@ -207,7 +207,8 @@ impl DrillRunner<'_> {
                 };
                 nodes.iter().filter_map(of).flatten().collect_set()
             };
-        let (kind, what) = (fault.kind(), fault.to_string());
+        let kind = fault.kind();
+        let what = fault.to_string();
         self.progress.step(&format!("{:>6.1} s  {what}", self.start.elapsed().as_secs_f64()));
         let (labels, links) = match fault {
             DrillFault::Nodes { nodes, .. } => {
@@ -243,7 +244,8 @@ impl DrillRunner<'_> {
                 (BTreeSet::new(), Some(links))
             }
         };
-        let (index, done) = (self.faults.len() - 1, self.start.elapsed());
+        let index = self.faults.len() - 1;
+        let done = self.start.elapsed();
         self.faults[index].injected_at = done;
         self.live.record_change(done);
         self.active.push(ActiveFault { kind, labels, links, index });
@@ -269,7 +271,8 @@ impl DrillRunner<'_> {
             let what = one.iter().map(|label| format!("{kind} {label}")).collect();
             self.record_fault(what, blast_radius::until_elected(affected, self.start.elapsed()));
             (kind.inject)(self.federation, &self.http, &one).await?;
-            let (index, done) = (self.faults.len() - 1, self.start.elapsed());
+            let index = self.faults.len() - 1;
+            let done = self.start.elapsed();
             self.faults[index].injected_at = done;
             self.active.push(ActiveFault { kind, labels: one, links: None, index });
             self.recover(Some(kind)).await?;
@@ -375,7 +378,8 @@ impl DrillRunner<'_> {
         if !self.active.is_empty() {
             return Ok(());
         }
-        let (state, what) = (WaitCondition::Recovered, "the federation has recovered");
+        let state = WaitCondition::Recovered;
+        let what = "the federation has recovered";
         let met = self.wait_for(state, what, "recovery_seconds", self.recovery).await?;
         for fault in self.faults.iter_mut().filter(|fault| fault.recovered_at.is_none()) {
             fault.recovered_at = met;

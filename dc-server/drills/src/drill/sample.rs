@@ -20,7 +20,8 @@ fn dc(name: &str) -> Datacenter {
 }
 
 fn agent(from: &str) -> Arc<AgentEndpoint> {
-    let (http, label) = (([127, 0, 0, 1], 8500).into(), format!("server-1.{from}"));
+    let http = ([127, 0, 0, 1], 8500).into();
+    let label = format!("server-1.{from}");
     Arc::new(AgentEndpoint { dc: dc(from), label, role: NodeRole::Server, http, dns: None })
 }
 
@@ -35,12 +36,15 @@ pub(crate) fn operation(
         OperationKind::Register => "drill-visitor-1".into(),
         _ => format!("drill/{from}-0/{start}").into(),
     };
-    let (via, to, age) = (agent(from), dc(to), Duration::ZERO);
+    let via = agent(from);
+    let to = dc(to);
+    let age = Duration::ZERO;
     RecordedOperation { via, to, kind, key, start: ms(start), end: ms(end), age, outcome }
 }
 
 pub(crate) fn lookup(method: LookupMethod, start: u64, result: LookupResult) -> ServiceLookup {
-    let (via, service) = (agent("dc1"), "web".into());
+    let via = agent("dc1");
+    let service = "web".into();
     ServiceLookup { via, service, method, start: ms(start), end: ms(start + 5), result }
 }
 
@@ -50,7 +54,8 @@ pub(crate) fn instances(label: &str) -> LookupResult {
 
 /// An instance of `web` that callers in dc1 may use.
 pub(crate) fn instance(at: &str) -> TargetInstance {
-    let (label, agent) = (format!("web-1.{at}").into(), format!("server-1.{at}"));
+    let label = format!("web-1.{at}").into();
+    let agent = format!("server-1.{at}");
     TargetInstance { dc: dc(at), service: "web".into(), label, agent, callers: vec![dc("dc1")] }
 }
 
@@ -71,7 +76,9 @@ pub(crate) fn lock(session: &str, fence: u64, seconds: Range<u64>) -> LockHoldin
 
 /// Health of dc2 as reported by dc1's server.
 pub(crate) fn observation(at: u64, health: &str) -> HealthObservation {
-    let (server, by, of) = ("server-1.dc1".into(), dc("dc1"), dc("dc2"));
+    let server = "server-1.dc1".into();
+    let by = dc("dc1");
+    let of = dc("dc2");
     HealthObservation { at: ms(at), server, by, of, health: health.to_owned() }
 }
 

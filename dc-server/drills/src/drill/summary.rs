@@ -203,7 +203,8 @@ fn timeline(history: &DrillHistory) -> Vec<DrillEvent> {
 fn lock_changes(history: &DrillHistory) -> Vec<(Duration, &str, String)> {
     let mut changes = Vec::new();
     for holding in &history.locks {
-        let (who, lock) = (holding.via.label.as_str(), holding.lock_name());
+        let who = holding.via.label.as_str();
+        let lock = holding.lock_name();
         let acquired = format!("acquired {lock}, fencing number {}", holding.fence);
         changes.push((holding.start, who, acquired));
         let reason = match holding.end_reason {
@@ -280,7 +281,8 @@ fn error_text(operation: &RecordedOperation) -> String {
 fn health_decisions(history: &DrillHistory) -> Vec<(Duration, String, String)> {
     let mut latest: BTreeMap<(&Datacenter, &Datacenter), BTreeMap<&str, &HealthObservation>> =
         BTreeMap::new();
-    let (mut decided, mut decisions) = (BTreeMap::new(), Vec::new());
+    let mut decided = BTreeMap::new();
+    let mut decisions = Vec::new();
     let mut observations: Vec<&HealthObservation> = history.observations.iter().collect();
     observations.sort_by_key(|observation| observation.at);
     for observation in observations {

@@ -162,7 +162,8 @@ impl DrillWorkload {
         progress: &dyn ProgressReporter,
     ) -> Self {
         let datacenters = targets.datacenters();
-        let (live, start) = (Arc::new(LiveStatus::new(&datacenters)), Instant::now());
+        let live = Arc::new(LiveStatus::new(&datacenters));
+        let start = Instant::now();
         let (stop, stopped) = watch::channel(false);
         let calls = linearizable::CallHistory::default();
         let context = ClientContext {
@@ -206,7 +207,8 @@ impl DrillWorkload {
 
     /// Stops the clients after their current requests and returns all that they have recorded.
     pub async fn stop(self) -> DrillHistory {
-        let (datacenters, ended) = (self.datacenters, self.start.elapsed());
+        let datacenters = self.datacenters;
+        let ended = self.start.elapsed();
         let mut history = DrillHistory { datacenters, ended, ..DrillHistory::default() };
         self.stop.send_replace(true);
         for part in self.clients.join_all().await {

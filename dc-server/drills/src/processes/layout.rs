@@ -111,12 +111,14 @@ impl FederationLayout {
         addresses: impl Fn(usize, usize) -> NodeAddresses,
         dir: &Path,
     ) -> Self {
-        let (mut nodes, mut gateways) = (Vec::new(), Vec::new());
+        let mut nodes = Vec::new();
+        let mut gateways = Vec::new();
         for (dc_nth, site) in plan.datacenters.iter().enumerate() {
             for (nth, (name, role, place)) in site.nodes().enumerate() {
                 let dir = dir.join(site.name.as_str()).join(name.as_str());
                 let NodeAddresses { own: ip, lan, wan } = addresses(dc_nth, nth);
-                let (dc, is_witness) = (site.name.clone(), site.witness.as_ref() == Some(place));
+                let dc = site.name.clone();
+                let is_witness = site.witness.as_ref() == Some(place);
                 let site = (!site.sites.is_empty()).then(|| place.clone());
                 nodes.push(NodeLayout {
                     dc,
@@ -140,7 +142,8 @@ impl FederationLayout {
             }
         }
         let instances = services::instances(plan, &nodes, dir);
-        let (services, primary) = (plan.services.clone(), plan.primary.clone());
+        let services = plan.services.clone();
+        let primary = plan.primary.clone();
         let proxies_in = |site| proxies::of_datacenter(plan, site, &nodes, &instances, dir);
         let proxies = plan.datacenters.iter().flat_map(proxies_in).collect();
         let TopologyPlan { snapshot_threshold, has_callers, .. } = *plan;

@@ -71,7 +71,8 @@ impl NodeLinks {
         to: &BTreeSet<String>,
         quality: LinkQuality,
     ) -> Result<(), ProcessesError> {
-        let (from, to) = (self.addresses(from)?, self.addresses(to)?);
+        let from = self.addresses(from)?;
+        let to = self.addresses(to)?;
         let links = from.iter().flat_map(|from| to.iter().map(|to| (*from, *to)));
         self.relay.set_links(links.map(|(from, to)| ((from.into(), to.into()), quality)));
         Ok(())

@@ -243,7 +243,8 @@ mod tests {
 
     /// Starts a shell script instead of an agent.
     fn spawn(dir: &Path, script: &str) -> ChildProcess {
-        let (arguments, label) = (vec!["-c".into(), script.into()], "server-1.dc1".to_owned());
+        let arguments = vec!["-c".into(), script.into()];
+        let label = "server-1.dc1".to_owned();
         let program = ProgramSpec { arguments, label, dir: dir.to_owned() };
         ChildProcess::spawn(Path::new("/bin/sh"), &program).unwrap()
     }

@@ -28,8 +28,8 @@ pub struct StderrProgress {
 
 impl StderrProgress {
     pub fn new() -> io::Result<Self> {
-        let (output, terminal) =
-            (NonBlockingOutput::start(OutputTarget::Stderr)?, io::stderr().is_terminal());
+        let output = NonBlockingOutput::start(OutputTarget::Stderr)?;
+        let terminal = io::stderr().is_terminal();
         Ok(Self { output, terminal, live: Mutex::new(false) })
     }
 

@@ -196,7 +196,8 @@ pub(super) fn of_datacenter(
         name,
     };
     let mut proxies = Vec::new();
-    let (mut sidecar_ports, mut upstream_ports) = (FIRST_SIDECAR_PORT.., FIRST_UPSTREAM_PORT..);
+    let mut sidecar_ports = FIRST_SIDECAR_PORT..;
+    let mut upstream_ports = FIRST_UPSTREAM_PORT..;
     for service in &plan.services {
         let Some(sidecar) = plan.mesh.sidecar(&service.name) else { continue };
         let own = instances.iter().filter(|it| it.dc == site.name && it.service == service.name);

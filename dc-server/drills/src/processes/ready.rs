@@ -31,7 +31,8 @@ const QUERIES_MAX: usize = 16;
 pub async fn check(client: &HttpClient, layout: &FederationLayout) -> (bool, String) {
     let checks = stream::iter(&layout.nodes).map(|node| check_node(client, layout, node));
     let results: Vec<Result<(), String>> = checks.buffered(QUERIES_MAX).collect().await;
-    let (total, ready) = (results.len(), results.iter().filter(|result| result.is_ok()).count());
+    let total = results.len();
+    let ready = results.iter().filter(|result| result.is_ok()).count();
     let summary = format!("{ready} of {total} nodes ready");
     let missing = match results.into_iter().find_map(Result::err) {
         None => check_routes(layout).await.err(),

@@ -319,7 +319,8 @@ impl RelayState {
         let used = AtomicU64::new(self.now().as_millis() as u64);
         let socket = Arc::new(RelaySocket { node: sender, socket, last_used: used });
         sockets.insert(sender, Arc::clone(&socket));
-        let (shared, opened) = (Arc::clone(self), Arc::clone(&socket));
+        let shared = Arc::clone(self);
+        let opened = Arc::clone(&socket);
         tokio::spawn(self.tasks.clone().run_until_cancelled_owned(async move {
             tokio::select! {
                 () = shared.listen(&opened) => {}

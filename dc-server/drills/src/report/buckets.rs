@@ -50,7 +50,8 @@ impl TimeBuckets {
     /// Returns first second and end (exclusive) of each bucket.
     pub(super) fn ranges(&self) -> impl Iterator<Item = (i64, i64)> {
         let Self { first, end, seconds } = *self;
-        let (one, last) = (first.div_euclid(seconds), div_ceil(end, seconds));
+        let one = first.div_euclid(seconds);
+        let last = div_ceil(end, seconds);
         let buckets = (one..last).map(move |i| (i * seconds, (i + 1) * seconds));
         buckets.map(move |(from, to)| (from.max(first), to.min(end)))
     }
@@ -77,7 +78,8 @@ fn aggregate_range(series: &[&RequestSeries], from: i64, to: i64) -> TimeBucket 
             let Ok(i) = usize::try_from(second - one.first_second) else { continue };
             let count = |list: &[u32]| f64::from(list.get(i).copied().unwrap_or(0));
             let measured = |list: &[Option<f64>]| list.get(i).copied().flatten();
-            let (answers, errors) = (count(&one.answers), count(&one.errors));
+            let answers = count(&one.answers);
+            let errors = count(&one.errors);
             bucket.answers += answers;
             bucket.errors += errors;
             bucket.p99_ms = largest(bucket.p99_ms, measured(&one.p99_ms));

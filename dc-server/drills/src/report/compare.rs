@@ -110,7 +110,8 @@ impl FigureChange {
 type DrillKey<'a> = (&'a str, &'a str);
 
 pub fn compare(before: &[DrillReport], after: &[DrillReport]) -> Comparison {
-    let (before, after) = (by_drill(before), by_drill(after));
+    let before = by_drill(before);
+    let after = by_drill(after);
     let only = |these: &BTreeMap<DrillKey<'_>, _>, those: &BTreeMap<DrillKey<'_>, _>| {
         let missing = these.keys().filter(|key| !those.contains_key(*key));
         missing.map(|(drill, plan)| format!("{drill} on {plan}")).collect()
@@ -175,7 +176,8 @@ fn figure_changes(before: &[&DrillReport], after: &[&DrillReport]) -> Vec<Figure
         }
         values.into_iter().map(|(name, all)| (name, median(all))).collect_map()
     };
-    let (before, after) = (medians(before), medians(after));
+    let before = medians(before);
+    let after = medians(after);
     let names = before.keys().chain(after.keys().filter(|name| !before.contains_key(*name)));
     let mut changes: Vec<FigureChange> = names
         .map(|name| figure_change(name, before.get(name).copied(), after.get(name).copied()))

@@ -8,7 +8,8 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::form
 use crate::report::{DrillReport, LimitResult};
 
 pub fn write(report: &DrillReport) -> String {
-    let (tests, name) = (report.limits.len(), escaped(&report.drill));
+    let tests = report.limits.len();
+    let name = escaped(&report.drill);
     let failures = report.limits.iter().filter(|result| !result.met).count();
     let time = seconds(report);
     let mut out = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
@@ -43,7 +44,8 @@ fn properties(out: &mut String, report: &DrillReport) {
     let figures = report.figures.iter().map(|(name, value)| (name.clone(), value.to_string()));
     out.push_str("    <properties>\n");
     for (name, value) in metadata.chain(figures) {
-        let (name, value) = (escaped(&name), escaped(&value));
+        let name = escaped(&name);
+        let value = escaped(&value);
         let _ = writeln!(out, "      <property name=\"{name}\" value=\"{value}\"/>");
     }
     out.push_str("    </properties>\n");

@@ -43,7 +43,9 @@ fn series(dc: &str, kind: &str, answers: [u32; 8], errors: [u32; 8]) -> RequestS
 }
 
 pub(super) fn report() -> DrillReport {
-    let (done, seen, decided) = (EventKind::Done, EventKind::Seen, EventKind::Decided);
+    let done = EventKind::Done;
+    let seen = EventKind::Seen;
+    let decided = EventKind::Decided;
     DrillReport {
         drill: "lose-datacenter".to_owned(),
         about: "Kill all servers of dc2 and restart them after 3 s".to_owned(),

@@ -164,7 +164,8 @@ fn rates(page: &mut TextPage, report: &DrillReport) {
     while from < ranges.len() {
         let to = (from + 1..ranges.len()).find(|to| !is_similar(&columns, from, *to));
         let to = to.unwrap_or(ranges.len());
-        let (first, last) = (ranges[from].0, ranges[to - 1].1 - 1);
+        let first = ranges[from].0;
+        let last = ranges[to - 1].1 - 1;
         let range = if first == last { first.to_string() } else { format!("{first} to {last}") };
         let mut cells = vec![(12, TextStyle::Plain, format!("{range:>12}"))];
         cells.extend(columns.iter().map(|column| cell(&column.buckets[from..to])));
@@ -176,7 +177,8 @@ fn rates(page: &mut TextPage, report: &DrillReport) {
 /// Whether the rates of two buckets are similar in all columns.
 fn is_similar(columns: &[RateColumn], one: usize, other: usize) -> bool {
     columns.iter().all(|column| {
-        let (one, other) = (column.buckets[one], column.buckets[other]);
+        let one = column.buckets[one];
+        let other = column.buckets[other];
         let near = |a: f64, b: f64| (a - b).abs() <= (a.max(b) * SIMILARITY.0).max(SIMILARITY.1);
         (one.errors > 0.0) == (other.errors > 0.0)
             && (one.answers > 0.0) == (other.answers > 0.0)
@@ -189,7 +191,8 @@ fn is_similar(columns: &[RateColumn], one: usize, other: usize) -> bool {
 fn cell(buckets: &[TimeBucket]) -> (usize, TextStyle, String) {
     let mean =
         |of: fn(&TimeBucket) -> f64| buckets.iter().map(of).sum::<f64>() / buckets.len() as f64;
-    let (answers, errors) = (mean(|bucket| bucket.answers), mean(|bucket| bucket.errors));
+    let answers = mean(|bucket| bucket.answers);
+    let errors = mean(|bucket| bucket.errors);
     let number = |rate: f64| match rate {
         rate if rate > 0.0 && rate < 1.0 => "<1".to_owned(),
         rate => format!("{rate:.0}"),

@@ -103,9 +103,11 @@ mod tests {
 
     #[test]
     fn a_log_stalls_when_something_is_pending_and_nothing_is_done() {
-        let (progress, mut detector) = (FlushProgress::default(), StallDetector::default());
+        let progress = FlushProgress::default();
+        let mut detector = StallDetector::default();
         assert_eq!([0, 0], [detector.observe(&progress), detector.observe(&progress)], "idle");
-        let (first, second) = (progress.begin(), progress.begin());
+        let first = progress.begin();
+        let second = progress.begin();
         assert_eq!([0, 1, 2], [(); 3].map(|()| detector.observe(&progress)));
         drop(first);
         assert_eq!([0, 1], [(); 2].map(|()| detector.observe(&progress)), "slow, but not stalled");

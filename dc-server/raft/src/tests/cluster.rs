@@ -75,7 +75,8 @@ impl RaftTransport for TestTransport {
         body: Bytes,
         deadline: Instant,
     ) -> SendFuture<Result<Bytes, RaftTransportError>> {
-        let (network, sender) = (self.network.clone(), self.sender);
+        let network = self.network.clone();
+        let sender = self.sender;
         let successor = network.inner.lock().address_successors.get(&id).copied();
         let receiver = successor.unwrap_or(id);
         let call = async move {
@@ -114,7 +115,8 @@ impl TestNetwork {
 
     /// Waits until a message arrives. A cut also ends the messages in transit.
     async fn carry(&self, from: u64, to: u64, len: usize) -> Result<(), RaftTransportError> {
-        let (from, to) = (addr(from), addr(to));
+        let from = addr(from);
+        let to = addr(to);
         let delay = {
             let mut state = self.inner.lock();
             let now = state.start.elapsed();
@@ -157,7 +159,8 @@ pub(crate) fn get(state: &ReplicatedState, i: u64) -> Option<u64> {
 impl RaftTestCluster {
     pub(crate) fn new(count: u64, seed: u64) -> Self {
         let disk = |id: u64| {
-            let (min, max) = (Duration::from_micros(100), Duration::from_millis(3));
+            let min = Duration::from_micros(100);
+            let max = Duration::from_millis(3);
             (id, MemoryDisk::new(Some(FlushLatency { min, max, seed: seed * 100 + id })))
         };
         let disks = (1..=count).map(disk).collect();

@@ -35,7 +35,8 @@ async fn the_parts_of_a_restored_snapshot_are_removed_from_the_log() {
     let raft = cluster.raft(leader);
     raft.write(set(1)).await.unwrap();
     let (mut archive, _) = raft.archive();
-    let (id, mut parts) = (Uuid::from_u128(7), 0);
+    let id = Uuid::from_u128(7);
+    let mut parts = 0;
     while let Some(data) = archive.next_chunk().unwrap() {
         let stage = WriteOp::StageSnapshot { id, part: parts, data: data.into() };
         raft.write(LogCommand::new(None, &stage)).await.unwrap();

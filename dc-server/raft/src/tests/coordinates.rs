@@ -50,10 +50,12 @@ async fn cluster_with_inbox(seed: u64, nodes: u64) -> (RaftTestCluster, u64, Coo
 async fn a_thousand_agents_cost_one_command_each_five_seconds() {
     let (cluster, leader, inbox) = cluster_with_inbox(31, AGENTS).await;
     let raft = cluster.raft(leader);
-    let (before, began) = (raft.status().last_index, Instant::now());
+    let before = raft.status().last_index;
+    let began = Instant::now();
     let mut updates = JoinSet::new();
     for number in 0..AGENTS {
-        let (inbox, raft) = (inbox.clone(), raft.clone());
+        let inbox = inbox.clone();
+        let raft = raft.clone();
         updates.spawn(async move {
             sleep(Duration::from_millis(number * 15)).await;
             let answer = inbox.write(update(number, number)).await.unwrap();

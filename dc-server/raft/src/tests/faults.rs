@@ -53,7 +53,9 @@ async fn another_server_takes_over_while_the_leaders_disk_fails() {
         let mut cluster = RaftTestCluster::new(3, seed);
         let old = cluster.bootstrap().await;
         cluster.write(old, set(1)).await.unwrap();
-        let (raft, disk, began) = (cluster.raft(old), cluster.disk(old), Instant::now());
+        let raft = cluster.raft(old);
+        let disk = cluster.disk(old);
+        let began = Instant::now();
         inject(&disk, true);
         let message = write_until_failure(&raft).await;
         assert!(
@@ -97,7 +99,8 @@ async fn a_single_server_waits_for_a_stalled_disk_and_recovers_from_a_longer_sta
     for seed in seeds::of(0..3) {
         let mut cluster = RaftTestCluster::new(1, seed);
         let id = cluster.bootstrap().await;
-        let (raft, disk) = (cluster.raft(id), cluster.disk(id));
+        let raft = cluster.raft(id);
+        let disk = cluster.disk(id);
         disk.set_stalled(true);
         let write = tokio::spawn({
             let raft = raft.clone();
@@ -172,7 +175,8 @@ async fn readers_never_see_an_older_state_while_a_server_restores_its_own() {
     cluster.disk(leader).set_full(true);
     write_until_failure(&raft).await;
     cluster.disk(leader).set_full(false);
-    let (mut seen, lineage) = (raft.applied(), raft.view().load().lineage());
+    let mut seen = raft.applied();
+    let lineage = raft.view().load().lineage();
     while raft.failure().is_some() || raft.leader().is_none() || raft.applied() == seen {
         assert!(raft.applied() >= seen);
         seen = raft.applied();

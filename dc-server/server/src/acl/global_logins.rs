@@ -46,7 +46,8 @@ impl GlobalLogins<'_> {
         token: &AclDefinition,
     ) -> Result<Option<Bytes>, RetryReason> {
         let state = self.context.raft.view().load();
-        let (mut acl, index) = (state.acl().clone(), state.applied() + 1);
+        let mut acl = state.acl().clone();
+        let index = state.applied() + 1;
         drop(state);
         // This fails if the auth method was deleted while the credentials were verified.
         let id = acl.set(index, self.now(), token, true, &mut Vec::new());
@@ -83,7 +84,8 @@ impl GlobalLogins<'_> {
     }
 
     async fn send(self, changes: &RecordChanges) -> Result<(), RetryReason> {
-        let (from, changes) = (self.context.home.clone(), changes.encode().into());
+        let from = self.context.home.clone();
+        let changes = changes.encode().into();
         let operation =
             Operation::Write(RecordWrite::AclRecover { from, changes, for_logins: true });
         // With an ID of its own: a repeated login prepares another token.

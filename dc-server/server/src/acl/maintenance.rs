@@ -80,7 +80,8 @@ impl AclMaintenance {
 
     /// Returns the commands that are necessary now.
     fn plan(&self) -> Vec<WriteOp> {
-        let (state, now_ms) = (self.context.raft.view().load(), self.context.unix_time_ms());
+        let state = self.context.raft.view().load();
+        let now_ms = self.context.unix_time_ms();
         let is_primary = self.context.primary.current().dc == self.context.home;
         let cx = WriteContext { acl: state.acl(), is_primary, token: &Secret::default(), now_ms };
         let mut commands = Vec::new();

@@ -94,7 +94,8 @@ mod tests {
 
     #[test]
     fn status_has_consuls_format() {
-        let (status, dc1) = (ReplicationStatus::new(true), "dc1".parse().unwrap());
+        let status = ReplicationStatus::new(true);
+        let dc1 = "dc1".parse().unwrap();
         let json = |primary| String::from_utf8(status.to_json(primary).into()).unwrap();
         expect_test::expect![[r#"{"Enabled":false,"Running":false,"SourceDatacenter":"","ReplicationType":"","ReplicatedIndex":0,"ReplicatedRoleIndex":0,"ReplicatedTokenIndex":0,"LastSuccess":"0001-01-01T00:00:00Z","LastError":"0001-01-01T00:00:00Z","LastErrorMessage":""}"#]]
             .assert_eq(&json(None));

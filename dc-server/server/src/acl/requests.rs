@@ -77,8 +77,9 @@ impl AclRequests {
                 let sees_secrets = authorizer
                     .allows(&Permission::new(Resource::Acl, Access::Write))
                     && !authorizer.is_unrestricted();
-                let (wanted, token, now_ms) =
-                    (wanted.clone(), request.token.clone(), engine.now_ms());
+                let wanted = wanted.clone();
+                let token = request.token.clone();
+                let now_ms = engine.now_ms();
                 let home = self.context.home.clone();
                 let answer = move || {
                     let dc = Some(&home);
@@ -269,7 +270,8 @@ mod tests {
     use super::*;
 
     fn token(id: &str) -> AclDefinition {
-        let (accessor_id, secret_id) = (id.into(), Secret::new(id));
+        let accessor_id = id.into();
+        let secret_id = Secret::new(id);
         AclDefinition::token(Token { accessor_id, secret_id, ..Token::default() })
     }
 

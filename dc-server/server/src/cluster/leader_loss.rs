@@ -35,7 +35,9 @@ pub async fn run(
     expect: Option<usize>,
     port: u16,
 ) {
-    let (me, mut had_leader, mut is_reported) = (raft.id(), false, false);
+    let me = raft.id();
+    let mut had_leader = false;
+    let mut is_reported = false;
     loop {
         let ServerStatus { reachability, since } = status.borrow_and_update().clone();
         let has_leader = reachability == Reachability::Connected;

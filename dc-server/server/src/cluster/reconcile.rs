@@ -191,7 +191,8 @@ fn own_service(profile: &MemberProfile) -> Option<CatalogService> {
     ];
     let meta: StrMap =
         meta.into_iter().map(|(name, value)| (name.into(), value.into())).collect_map();
-    let (id, name) = (CONSUL_SERVICE.into(), CONSUL_SERVICE.into());
+    let id = CONSUL_SERVICE.into();
+    let name = CONSUL_SERVICE.into();
     Some(CatalogService { id, name, port: link.port(), meta, ..CatalogService::default() })
 }
 

@@ -96,7 +96,8 @@ impl ClusterRequests {
             // The spare that replaces the previous leader may not have responded yet.
             Err(_) if !force && self.is_new_leader() => return Err(RetryReason::LeaderChanged),
             Err(violation) if !force => {
-                let (name, dc) = (&server.name, &self.context.home);
+                let name = &server.name;
+                let dc = &self.context.home;
                 let text = format!(
                     "without {name}, {dc} would not survive the loss of every site: {violation}. Use -force to remove it anyway"
                 );
@@ -123,7 +124,8 @@ impl ClusterRequests {
     /// if the rule is not at stake: the server does not vote, or see [`sites::is_guarded`].
     fn voters_without(&self, server: &RaftServer) -> Option<Result<BTreeSet<u64>, String>> {
         let Context { raft, pool, .. } = &*self.context;
-        let (members, heartbeat) = (pool.members(), raft.timing().heartbeat);
+        let members = pool.members();
+        let heartbeat = raft.timing().heartbeat;
         // The operator has decided, so a spare needs no time to prove that it is stable.
         let configured = self.autopilot.settings(&raft.view().load()).clone();
         let settings =

@@ -66,7 +66,9 @@ impl Snapshots {
             }
             SnapshotRequest::Next { server, .. } => self.forward_to_server(request, *server).await,
             SnapshotRequest::Upload { id, part, data } => {
-                let (id, part, data) = (*id, *part, data.clone());
+                let id = *id;
+                let part = *part;
+                let data = data.clone();
                 let applied = self
                     .context
                     .write(request, &WriteOp::StageSnapshot { id, part, data }, None)

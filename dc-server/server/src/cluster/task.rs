@@ -173,7 +173,8 @@ impl LeaderTasks {
             None => Duration::ZERO,
         };
         let mut pool = autopilot::lan_servers(members.iter(), since);
-        let (peers, wan) = (self.raft.servers(), self.wan_members());
+        let peers = self.raft.servers();
+        let wan = self.wan_members();
         let before = std::mem::take(&mut self.servers);
         autopilot::add_forgotten(&mut pool, before, |id| {
             let in_wan = |member: &PoolMember| member.profile.id.raft_id() == id;
@@ -249,9 +250,12 @@ impl LeaderTasks {
         members: &[PoolMember],
     ) -> Arc<ClusterHealth> {
         let autopilot = &self.config.autopilot;
-        let (state, heartbeat) = (self.raft.view().load(), self.raft.timing().heartbeat);
-        let (settings, previous) = (autopilot.settings(&state), autopilot.health());
-        let (previous, now) = (previous.as_deref(), Instant::now());
+        let state = self.raft.view().load();
+        let heartbeat = self.raft.timing().heartbeat;
+        let settings = autopilot.settings(&state);
+        let previous = autopilot.health();
+        let previous = previous.as_deref();
+        let now = Instant::now();
         let health = ClusterHealth::observe(previous, settings, heartbeat, servers, members, now);
         log_stalls(previous, &health);
         let health = Arc::new(health);

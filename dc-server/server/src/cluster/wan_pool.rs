@@ -92,7 +92,8 @@ mod tests {
 
     fn pool(servers: &[(u64, MemberStatus)]) -> BTreeMap<u64, LanServer> {
         let candidate = |(id, status): &(u64, MemberStatus)| {
-            let (link, since) = (([10, 0, 0, 1], 8300).into(), Duration::ZERO);
+            let link = ([10, 0, 0, 1], 8300).into();
+            let since = Duration::ZERO;
             (
                 *id,
                 LanServer {

@@ -55,7 +55,8 @@ impl Context {
         if self.raft.view().load().has_replicated(table) {
             return Ok(());
         }
-        let (home, dc) = (&self.home, self.primary.current().dc);
+        let home = &self.home;
+        let dc = self.primary.current().dc;
         let records = match table {
             ReplicatedRecords::ConfigEntries => "intentions",
             ReplicatedRecords::Acl => "tokens",
@@ -117,7 +118,8 @@ impl Context {
         tokio::select! {
             biased;
             answer = read => {
-                let (answer, current) = (answer?, self.authorize(request, dc)?);
+                let answer = answer?;
+                let current = self.authorize(request, dc)?;
                 Ok(if current.sees_the_same(authorizer) {
                     PermittedAnswer::Current(answer)
                 } else {

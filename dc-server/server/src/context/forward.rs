@@ -83,7 +83,8 @@ impl Context {
         let Some(federation) = &self.federation else {
             return Err(unknown_datacenter(dc, std::slice::from_ref(&self.home)));
         };
-        let (start, known) = (Instant::now(), self.remote_bodies.find(&dc, request));
+        let start = Instant::now();
+        let known = self.remote_bodies.find(&dc, request);
         // Each mirror gets other changes.
         let may_shorten =
             request.operation.is_read_only() && !matches!(request.operation, Operation::Feed(_));
@@ -98,7 +99,8 @@ impl Context {
             };
         let answer = match forwarded {
             Ok(forwarded) if forwarded.answer.len() > INFLATED_AT_ONCE_MAX => {
-                let (len, decode) = (forwarded.answer.len(), move || decode_answer(forwarded));
+                let len = forwarded.answer.len();
+                let decode = move || decode_answer(forwarded);
                 Box::pin(self.queries.run(&Authorizer::unrestricted(), len * DEFLATE_RATIO, decode))
                     .await?
             }
@@ -116,8 +118,8 @@ impl Context {
         dc: Datacenter,
         mut error: ForwardError,
     ) -> Result<Answer, RpcError> {
-        let (limit, mut attempts) =
-            (self.timeouts.leader, Attempts::new(request.operation.is_read_only()));
+        let limit = self.timeouts.leader;
+        let mut attempts = Attempts::new(request.operation.is_read_only());
         let mut until = Instant::now() + limit;
         let result = loop {
             let retry_at = Instant::now() + HOLD_INTERVAL;

@@ -120,7 +120,8 @@ impl Context {
         let Some((dc, time)) = self.federation.as_ref().and_then(|wan| wan.latest_copy()) else {
             return Ok(());
         };
-        let (state, copied) = (self.raft.view().load(), ChangeTime::at(time));
+        let state = self.raft.view().load();
+        let copied = ChangeTime::at(time);
         let entries = state.config_entries();
         let is_current = entries.may_have_forgotten(copied)
             || entries.change_times(SERVICE_INTENTIONS).any(|it| it >= copied || it.is_unknown());
@@ -160,7 +161,8 @@ impl Context {
         request: &RpcRequest,
         dc: Datacenter,
     ) -> Result<Answer, RetryReason> {
-        let (view, started) = (&self.primary, Instant::now());
+        let view = &self.primary;
+        let started = Instant::now();
         loop {
             let known = view.current();
             if known.dc != dc {

@@ -44,7 +44,8 @@ impl RemoteBodies {
         if let Some(known) = known.filter(|known| known.digest == digest) {
             answer.body = known.body.clone();
         } else if request.blocking.is_none() {
-            let (operation, token) = (request.operation.clone(), request.token.clone());
+            let operation = request.operation.clone();
+            let token = request.token.clone();
             let new =
                 RemoteBody { dc: dc.clone(), operation, token, digest, body: answer.body.clone() };
             self.0.add(Arc::new(new), answer.body.len(), |it| it.is_for(dc, request));

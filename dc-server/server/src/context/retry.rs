@@ -241,7 +241,8 @@ mod tests {
         let (sender, status) = channel(at(Reachability::Connected));
         let (given_up, mut order) = mpsc::unbounded_channel();
         for number in 0..20 {
-            let (mut status, given_up) = (status.clone(), given_up.clone());
+            let mut status = status.clone();
+            let given_up = given_up.clone();
             tokio::spawn(async move {
                 leader_lost(&mut status, ELECTION).await;
                 given_up.send(number).unwrap();

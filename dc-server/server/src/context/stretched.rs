@@ -31,7 +31,8 @@ pub struct StretchedDatacenter {
 /// Returns the voters by their sites; during a joint change, the new ones. The leader knows which of them
 /// respond to it. Other servers ask `is_reachable`.
 fn voter_layout(raft: &Raft, is_reachable: impl Fn(&RaftServer) -> bool) -> VoterLayout {
-    let (servers, voters) = (raft.servers(), raft.voter_sets().pop().unwrap_or_default());
+    let servers = raft.servers();
+    let voters = raft.voter_sets().pop().unwrap_or_default();
     if servers.iter().all(|server| server.logged.site.is_none()) {
         return VoterLayout::default();
     }
@@ -56,8 +57,8 @@ pub(super) fn has_sites(federation: &Federation, dc: &Datacenter) -> bool {
 impl Context {
     pub(crate) fn voter_layout(&self) -> VoterLayout {
         // Most datacenters have no sites, and never need these.
-        let (members, paths) =
-            (LazyCell::new(|| self.pool.members()), LazyCell::new(|| self.link.paths()));
+        let members = LazyCell::new(|| self.pool.members());
+        let paths = LazyCell::new(|| self.link.paths());
         voter_layout(&self.raft, |server| {
             // Gossip also reaches a server through others, but Raft does not.
             let is_disconnected = paths.iter().any(|it| it.addr == server.addr && !it.is_up());

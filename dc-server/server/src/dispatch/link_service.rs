@@ -75,7 +75,8 @@ impl PeerService for LinkService {
             }
             OBSERVATIONS => self.receive_observations(&peer, &request.body),
             BOOTSTRAP => {
-                let (agreement, raft) = (self.agreement.clone(), self.raft.clone());
+                let agreement = self.agreement.clone();
+                let raft = self.raft.clone();
                 let expect = self.expect;
                 Box::pin(async move { agreement.answer(&raft, expect, &request.body).await })
             }
@@ -99,7 +100,8 @@ impl PeerService for LinkService {
 
 impl LinkService {
     fn answer_rpc(&self, from_server: bool, request: LinkRequest) -> ReplyFuture {
-        let (dispatch, replies) = (self.dispatch.clone(), self.replies.clone());
+        let dispatch = self.dispatch.clone();
+        let replies = self.replies.clone();
         let sender = sender_span(&request.body);
         let answer = async move {
             let result = match decode_request_until(&request.body, request.deadline) {
@@ -137,14 +139,16 @@ impl LinkService {
     }
 
     fn admit(&self, peer: &Identity, roster: Bytes) -> ReplyFuture {
-        let (pool, peer) = (self.pool.clone(), credentials(peer));
+        let pool = self.pool.clone();
+        let peer = credentials(peer);
         Box::pin(async move {
             pool.admit(peer, roster).await.map_err(|error| ServiceRejection::new(NOT_READY, error))
         })
     }
 
     fn admit_to_segment(&self, peer: &Identity, roster: Bytes) -> ReplyFuture {
-        let (pool, peer) = (self.pool.clone(), credentials(peer));
+        let pool = self.pool.clone();
+        let peer = credentials(peer);
         Box::pin(async move {
             let admitted = pool.admit_to_segment(peer, roster).await;
             admitted.map_err(|error| ServiceRejection::new(NOT_READY, error))

@@ -32,7 +32,8 @@ mod tests {
     #[test]
     fn a_request_is_counted_until_it_is_answered() {
         let load = Load::default();
-        let (first, second) = (load.begin(), load.begin());
+        let first = load.begin();
+        let second = load.begin();
         assert_eq!(load.current(), 2);
         drop(first);
         assert_eq!(load.current(), 1);

@@ -101,7 +101,8 @@ impl ReadReceipt for Receipt {
         if self.request.consistency != Consistency::Consistent {
             return None;
         }
-        let (context, limit) = (self.dispatch.context.clone(), self.dispatch.context.raft.timing());
+        let context = self.dispatch.context.clone();
+        let limit = self.dispatch.context.raft.timing();
         Some(Box::pin(async move {
             let confirmed = context.raft.confirm_leadership(ReadConsistency::Index);
             // The dispatcher deals with a leader that has lost its quorum.

@@ -40,7 +40,8 @@ pub(super) fn check_write(
         }
         WriteOp::Deregister(what) => check_deregistration(authorizer, state.catalog(), what),
         WriteOp::ConfigSet { definition, .. } => {
-            let (kind, name) = (&definition.kind, &definition.name);
+            let kind = &definition.kind;
+            let name = &definition.name;
             authorizer.require(&config_entry_permission(Access::Write, kind, name))?;
             definition.target_services().iter().try_for_each(|service| {
                 authorizer.require(&Permission::exact(Resource::Service, Access::Read, service))

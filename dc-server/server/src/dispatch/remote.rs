@@ -102,15 +102,16 @@ impl Dispatcher {
             let reason = format!("the fallback datacenter has no recent mirror of {caller}");
             return Err(RpcError::Disconnected(reason));
         };
-        let (failover, age) = (&self.failover.failover, || mirror.age().unwrap_or(Duration::MAX));
+        let failover = &self.failover.failover;
+        let age = || mirror.age().unwrap_or(Duration::MAX);
         let read = async |authorizer: &Arc<Authorizer>, blocking| {
             let access = self.context.request_access(request, authorizer);
             let caller =
                 LookupCaller { remote: Some(caller), agent: request.agent, access: &access };
             failover.answer(lookup, caller, blocking, age).await
         };
-        let (home, authorizer) =
-            (&self.context.home, self.context.authorize(request, &self.context.home)?);
+        let home = &self.context.home;
+        let authorizer = self.context.authorize(request, &self.context.home)?;
         let waiting = read(&authorizer, self.context.timeouts.waits.apply(request));
         let answer = match self.context.while_permitted(request, home, &authorizer, waiting).await?
         {

@@ -377,7 +377,8 @@ mod tests {
     #[test]
     fn locks_health_and_operators_have_priority() {
         let lock = |verb| {
-            let (key, session) = ("k".to_owned(), "s".into());
+            let key = "k".to_owned();
+            let session = "s".into();
             request(Operation::Write(RecordWrite::KvLock(KvLock {
                 verb,
                 key,
@@ -387,7 +388,8 @@ mod tests {
             })))
         };
         let lookup = |subject| {
-            let (selection, format) = (Selection::default(), AnswerFormat::Records);
+            let selection = Selection::default();
+            let format = AnswerFormat::Records;
             request(Operation::Lookup(CatalogLookup { subject, selection, format }))
         };
         let blocking = Some(Blocking { index: 7, wait: Duration::from_secs(1) });

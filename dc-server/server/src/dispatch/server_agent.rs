@@ -59,7 +59,9 @@ pub struct ServerAgent {
 impl ServerAgent {
     pub fn new(dispatch: Arc<Dispatcher>) -> Self {
         let Context { raft, federation, pool, server_status, .. } = &*dispatch.context;
-        let (raft, federation, pool) = (raft.clone(), federation.clone(), pool.clone());
+        let raft = raft.clone();
+        let federation = federation.clone();
+        let pool = pool.clone();
         Self {
             raft,
             federation,
@@ -141,7 +143,8 @@ impl ServerControl for ServerAgent {
     }
 
     fn wan_force_leave(&self, name: &str, prune: bool) -> SendFuture<Result<(), String>> {
-        let (federation, name) = (self.federation.clone(), name.to_owned());
+        let federation = self.federation.clone();
+        let name = name.to_owned();
         Box::pin(async move {
             let federation = federation.ok_or_else(wan_disabled)?;
             federation.force_leave(&name, prune).await.map_err(|error| error.to_string())
@@ -242,7 +245,8 @@ impl FederationHandler for FederationService {
         _from: Arc<Identity>,
         envelope: Envelope,
     ) -> SendFuture<Result<Bytes, ServiceRejection>> {
-        let (dispatch, replies) = (self.server.dispatch.clone(), self.replies.clone());
+        let dispatch = self.server.dispatch.clone();
+        let replies = self.replies.clone();
         let origin = if envelope.returns_to_origin() { Origin::Detour } else { Origin::Federation };
         Box::pin(async move {
             match dispatch.answer_remote(&envelope.payload, envelope.deadline, origin).await {
@@ -273,7 +277,8 @@ impl FederationHandler for FederationService {
             let RequestKind(kind) = request.kind;
             return refuse(REFUSED_KIND, format!("request kind {kind} is reserved for servers"));
         }
-        let (dispatch, replies) = (self.server.dispatch.clone(), self.replies.clone());
+        let dispatch = self.server.dispatch.clone();
+        let replies = self.replies.clone();
         Box::pin(async move {
             let answering =
                 dispatch.answer_fallback_client(&from.dc, &request.body, request.deadline);

@@ -84,7 +84,8 @@ impl Dispatcher {
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
         let Context { raft, pool, acl, queries, timeouts, .. } = &*self.context;
-        let (view, operation) = (raft.view(), &request.operation);
+        let view = raft.view();
+        let operation = &request.operation;
         let contact = || raft.last_contact();
         let blocking = timeouts.waits.apply(request);
         let seed = self.context.next_seed();
@@ -109,7 +110,8 @@ impl Dispatcher {
                 Box::pin(self.wait_without_policy(request, lookup, authorizer, blocking)).await?
             }
             StateRead::Txn(ops) if !authorizer.is_unrestricted() => {
-                let (last_contact, state) = (contact(), view.load());
+                let last_contact = contact();
+                let state = view.load();
                 let checked =
                     record_access::check_txn(authorizer, acl.settings(), state.catalog(), ops);
                 drop(state);
@@ -153,7 +155,8 @@ impl Dispatcher {
         blocking: Option<Blocking>,
     ) -> Result<Answer, RpcError> {
         let Context { raft, queries, .. } = &*self.context;
-        let (seed, contact) = (self.context.next_seed(), || raft.last_contact());
+        let seed = self.context.next_seed();
+        let contact = || raft.last_contact();
         let operation = &request.operation;
         tokio::select! {
             biased;

@@ -40,7 +40,8 @@ impl Dispatcher {
             // A new leader may not have all entries yet.
             self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
             let entries = self.context.raft.view().load().config_entries().clone();
-            let (definition, home) = (definition.clone(), self.context.home.clone());
+            let definition = definition.clone();
+            let home = self.context.home.clone();
             let check = move || check_entry(&entries, &definition, &home).map_err(RpcError::Bad);
             self.context.queries.run_apart(authorizer, check).await?;
         }
@@ -85,7 +86,8 @@ impl Dispatcher {
         match &request.operation {
             Operation::SessionCreate(definition) => {
                 let id = self.sessions.new_session_id(request.request_id);
-                let (state, definition) = (self.context.raft.view().load(), definition.clone());
+                let state = self.context.raft.view().load();
+                let definition = definition.clone();
                 if state.checks_following(&definition).next().is_some() {
                     return Ok(WriteOp::SessionCreateWithChecks { id, definition });
                 }

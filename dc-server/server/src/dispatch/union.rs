@@ -51,7 +51,8 @@ impl Dispatcher {
         }
         let mut changes = self.context.federation.as_ref().map(Federation::changes);
         let parts = self.ask_parts(request, union).await;
-        let (queries, client) = (&self.context.queries, self.client(request));
+        let queries = &self.context.queries;
+        let client = self.client(request);
         let Some((index, until)) = self.context.wait_deadline(request) else {
             return parts.merge(queries, &client, union, request).await;
         };
@@ -135,7 +136,8 @@ impl Dispatcher {
         union: &UnionLookup,
         answer: &Answer,
     ) -> Result<usize, RpcError> {
-        let (lookup, body) = (union.lookup.clone(), answer.body.clone());
+        let lookup = union.lookup.clone();
+        let body = answer.body.clone();
         let count = move || Ok(merge::count_records(&lookup, &body));
         self.context.queries.run(client, answer.body.len(), count).await
     }
@@ -176,7 +178,8 @@ impl Dispatcher {
         let mut lookup = union.lookup.clone();
         lookup.selection.wan &= *dc != self.context.home;
         // Naming the local datacenter as well prevents failover.
-        let (dc, operation) = (Some(dc.clone()), Operation::Lookup(lookup));
+        let dc = Some(dc.clone());
+        let operation = Operation::Lookup(lookup);
         RpcRequest { dc, blocking, deadline, operation, ..request.clone() }
     }
 
@@ -266,7 +269,8 @@ impl UnionParts {
             ..AnswerMeta::default()
         };
         let bodies: Vec<Bytes> = answers.into_iter().map(|answer| answer.body).collect();
-        let (lookup, len) = (union.lookup.clone(), bodies.iter().map(Bytes::len).sum());
+        let lookup = union.lookup.clone();
+        let len = bodies.iter().map(Bytes::len).sum();
         let body = encoder.run(client, len, move || merge::merge_bodies(&lookup, bodies)).await?;
         Ok(Answer { outcome: AnswerOutcome::Found, meta, body })
     }

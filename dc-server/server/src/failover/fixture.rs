@@ -68,7 +68,8 @@ impl TestFederation {
             });
             let status =
                 if number < passing { CheckStatus::Passing } else { CheckStatus::Critical };
-            let (id, service_id) = ("up".into(), name.into());
+            let id = "up".into();
+            let service_id = name.into();
             registration.checks =
                 vec![HealthCheck { id, service_id, status, ..Default::default() }];
             apply(&mut self.states[dc - 1], &WriteOp::Register(Arc::new(registration)));

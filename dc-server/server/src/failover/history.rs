@@ -302,7 +302,8 @@ mod tests {
     use crate::failover::fixture::{TestFederation, dc};
 
     fn count(healthy: usize, total: usize) -> InstanceCount {
-        let (healthy_weight, total_weight) = (healthy as u64, total as u64);
+        let healthy_weight = healthy as u64;
+        let total_weight = total as u64;
         let failing = total - healthy;
         InstanceCount {
             healthy,

@@ -74,7 +74,8 @@ mod tests {
     fn earlier_versions_can_continue_a_return_and_hand_it_back() {
         let mut candidates = [candidate(1, target(10)), candidate(2, target(10))];
         candidates[0].status.count.total_weight = 50;
-        let (name, count) = (candidates[0].name.clone(), candidates[0].status.count);
+        let name = candidates[0].name.clone();
+        let count = candidates[0].status.count;
         let stored = StoredCeiling {
             target: name.clone(),
             percent: 30,

@@ -273,7 +273,8 @@ mod tests {
     #[test]
     fn queries_and_services_have_different_subjects() {
         let subject = |subject| {
-            let (selection, format) = (Selection::default(), AnswerFormat::Json);
+            let selection = Selection::default();
+            let format = AnswerFormat::Json;
             let lookup = CatalogLookup { subject, selection, format };
             FailoverSubject::from_lookup(&lookup, &ReplicatedState::default()).unwrap()
         };
@@ -296,7 +297,8 @@ mod tests {
     #[test]
     fn query_bodies_can_be_decoded() {
         let node = CatalogNode { name: "n".into(), ..CatalogNode::default() };
-        let (node, service) = (Arc::new(node), Arc::new(CatalogService::default()));
+        let node = Arc::new(node);
+        let service = Arc::new(CatalogService::default());
         let instances = vec![InstanceWithChecks { node, service, checks: Vec::new(), dc: None }];
         let list = Bytes::from(msgpack::encode(&instances).unwrap());
         let dc = "dc2".parse().unwrap();
@@ -304,7 +306,8 @@ mod tests {
             let body =
                 query_body(AnswerFormat::Records, &query(text), &dc, 1, sorted, &list).unwrap();
             let found: PreparedQueryResult = msgpack::decode(&body).unwrap();
-            let (service, instances) = ("a\"b".into(), instances.clone());
+            let service = "a\"b".into();
+            let instances = instances.clone();
             assert_eq!(found, PreparedQueryResult { service, ttl, sorted, instances });
         }
         let body =

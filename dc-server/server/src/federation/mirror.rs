@@ -175,7 +175,8 @@ impl Mirror {
             return self.answer_peer(feed, request).await;
         }
         let blocking = limits.apply(request);
-        let (view, operation) = (&self.view, &request.operation);
+        let view = &self.view;
+        let operation = &request.operation;
         let age = || self.age().unwrap_or(Duration::MAX);
         let answer =
             blocking::answer(view, &self.answers, operation, authorizer, blocking, seed, age)

@@ -57,7 +57,8 @@ impl WanRoster {
         let mut has_joined = false;
         loop {
             changes.mark_unchanged();
-            let (me, members) = (federation.me(), federation.members());
+            let me = federation.me();
+            let members = federation.members();
             let is_me = |it: &&PoolMember| (&it.profile.dc, &it.profile.name) == (&me.dc, &me.name);
             let leaves =
                 members.iter().find(is_me).is_some_and(|it| it.status == MemberStatus::Leaving);

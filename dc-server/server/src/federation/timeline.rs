@@ -73,7 +73,8 @@ mod tests {
     use super::*;
 
     fn of(dc: &str, server: &str, times: &[u64]) -> MergedTimeline {
-        let (dc, server): (Datacenter, NodeName) = (dc.parse().unwrap(), server.parse().unwrap());
+        let dc: Datacenter = dc.parse().unwrap();
+        let server: NodeName = server.parse().unwrap();
         let mut timeline = FederationTimeline::new(dc.clone(), server.clone(), 50);
         for at in times {
             let about = if at % 2 == 0 { "dc2" } else { "dc3" };

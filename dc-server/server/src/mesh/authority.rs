@@ -158,7 +158,8 @@ pub fn rotate_generated(ca: &MeshCa, cx: CaContext<'_>) -> Result<MeshCa, CaErro
 pub fn maintain(ca: &MeshCa, cx: CaContext<'_>) -> Result<MeshCa, CaError> {
     let mut ca = ca.clone();
     ca.bundle.primary = cx.dc.clone();
-    let (now, until) = (Timestamp::of(cx.now), trusted_until(&ca.bundle, cx));
+    let now = Timestamp::of(cx.now);
+    let until = trusted_until(&ca.bundle, cx);
     ca.bundle.retired.retain_mut(|retired| *retired.trusted_until.get_or_insert(until) > now);
     if ca.bundle.retired.is_empty() {
         ca.bundle.cross_signed.clear();
@@ -291,7 +292,8 @@ fn rotate(ca: &MeshCa, config: &CaConfiguration, cx: CaContext<'_>) -> Result<Me
         Err(_) if config.force => Vec::new(),
         Err(error) => return Err(CaError::CrossSigning(error)),
     };
-    let (active, is_external) = (describe_root(&root, cx)?, config.external.is_some());
+    let active = describe_root(&root, cx)?;
+    let is_external = config.external.is_some();
     let retired = old.retired.iter().filter(|it| it.root.id != active.id).cloned().collect();
     let mut bundle = TrustBundle { active, retired, cross_signed, is_external, ..old.clone() };
     keep_trusting(&mut bundle, old, cx);

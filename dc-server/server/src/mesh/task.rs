@@ -75,7 +75,8 @@ impl CaRenewal {
     }
 
     async fn run_as_leader(&self, primary: &Primary, metrics: &MeshMetrics) {
-        let (mut index, mut failures) = (0, 0_u32);
+        let mut index = 0;
+        let mut failures = 0_u32;
         loop {
             let round = if primary.dc == self.mesh.context.home {
                 self.maintain(index).await
@@ -181,7 +182,8 @@ impl CaRenewal {
     }
 
     fn report(&self, ca: &MeshCa, metrics: &MeshMetrics) {
-        let (root, intermediate) = (ca.bundle.active.validity, ca.intermediate.validity);
+        let root = ca.bundle.active.validity;
+        let intermediate = ca.intermediate.validity;
         metrics.root_expires.set((root.expires.0 / 1000) as f64);
         metrics.intermediate_expires.set((intermediate.expires.0 / 1000) as f64);
         let now = self.mesh.ca_context().now;

@@ -79,7 +79,8 @@ impl TrafficTable {
         let Reports { services, bytes, .. } = &mut *reports;
         let service = services.entry(fold(&report.service)).or_default();
         let key = [report.node.clone(), report.proxy.clone()];
-        let (old, new) = (service.latest.get(&key).map_or(0, |(_, it)| size(it)), size(&report));
+        let old = service.latest.get(&key).map_or(0, |(_, it)| size(it));
+        let new = size(&report);
         if service.bytes - old + new > SERVICE_BYTES_MAX || *bytes - old + new > BYTES_MAX {
             let reason = format!("too many reports of traffic: {} is left out", report.proxy);
             return Err(RpcError::Busy(reason));
@@ -138,7 +139,8 @@ pub fn arriving_in<'a>(
     dc: &Datacenter,
     all: impl Iterator<Item = (&'a Datacenter, &'a TrafficTotals)>,
 ) -> ServiceTraffic {
-    let (mut sent, mut received) = (ServiceTraffic::new(), None);
+    let mut sent = ServiceTraffic::new();
+    let mut received = None;
     for (of, totals) in all {
         for (service, traffic) in totals.outbound.get(dc).into_iter().flatten() {
             add(&mut sent, service.clone(), *traffic);
@@ -168,13 +170,16 @@ mod tests {
     }
 
     fn report(node: &str, service: &str, inbound: u64) -> TrafficReport {
-        let (node, proxy, service) = (node.into(), "proxy".into(), service.into());
+        let node = node.into();
+        let proxy = "proxy".into();
+        let service = service.into();
         TrafficReport { node, proxy, service, inbound: open(inbound), upstreams: Vec::new() }
     }
 
     #[test]
     fn the_last_report_of_each_proxy_counts_until_it_is_old() {
-        let (table, start) = (TrafficTable::default(), Instant::now());
+        let table = TrafficTable::default();
+        let start = Instant::now();
         table.record(report("n1", "db", 9), start).unwrap();
         table.record(report("n1", "db", 1), start).unwrap();
         table.record(report("n2", "DB", 2), start + REPORT_LIFE / 2).unwrap();
@@ -184,8 +189,9 @@ mod tests {
 
     #[test]
     fn the_reports_of_one_service_leave_room_for_others() {
-        let (table, now, dc) =
-            (TrafficTable::default(), Instant::now(), Datacenter::new("dc1").unwrap());
+        let table = TrafficTable::default();
+        let now = Instant::now();
+        let dc = Datacenter::new("dc1").unwrap();
         let large = |node: &usize| {
             let upstreams = (0..900).map(|n| (dc.clone(), format!("{node}-{n}").into(), open(1)));
             TrafficReport { upstreams: upstreams.collect(), ..report(&node.to_string(), "team", 0) }
@@ -199,8 +205,9 @@ mod tests {
     #[test]
     fn a_connection_counts_once_if_both_sides_report_it() {
         let [dc1, dc2] = ["dc1", "dc2"].map(|name| Datacenter::new(name).unwrap());
-        let (sender, receiver, now) =
-            (TrafficTable::default(), TrafficTable::default(), Instant::now());
+        let sender = TrafficTable::default();
+        let receiver = TrafficTable::default();
+        let now = Instant::now();
         let upstreams = ["db", "legacy"].map(|name| (dc2.clone(), name.into(), open(3))).to_vec();
         sender.record(TrafficReport { upstreams, ..report("n1", "web", 7) }, now).unwrap();
         receiver.record(report("n2", "db", 4), now).unwrap();

@@ -34,7 +34,8 @@ impl DeflatedBodies {
         if let Some(known) = self.find(body) {
             return Some(known);
         }
-        let (bodies, body) = (self.clone(), body.clone());
+        let bodies = self.clone();
+        let body = body.clone();
         // Requests that have waited for the same change find the result of the first one.
         let work = move || bodies.find(&body).unwrap_or_else(|| bodies.add(&body));
         self.work.run(&(), work).await.ok()
@@ -47,7 +48,8 @@ impl DeflatedBodies {
     fn add(&self, body: &[u8]) -> Arc<DeflatedBody> {
         let deflated = Some(deflate(body)).filter(|it| it.len() < body.len() / 10 * 9);
         let len = body.len() + deflated.as_ref().map_or(0, Vec::len);
-        let (digest, deflated) = (BodyDigest::of(body), deflated.map(Bytes::from));
+        let digest = BodyDigest::of(body);
+        let deflated = deflated.map(Bytes::from);
         let new = Arc::new(DeflatedBody { plain: body.into(), digest, deflated });
         self.recent.add(new.clone(), len, |_| false);
         new

@@ -127,7 +127,8 @@ fn put_result(out: &mut Vec<u8>, home: &Datacenter, result: &txn::TxnResult) {
         txn::TxnResult::Entry(entry) => {
             out.extend_from_slice(b"{\"KV\":");
             let indexes = (entry.create_index, entry.modify_index);
-            let (value, lock) = (entry.value.as_ref(), entry.lock.as_deref());
+            let value = entry.value.as_ref();
+            let lock = entry.lock.as_deref();
             kv_entry(out, &entry.key, entry.flags, value, lock, indexes);
         }
         txn::TxnResult::Record(record) => catalog::found(out, home, record),

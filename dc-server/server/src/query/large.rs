@@ -86,7 +86,8 @@ impl LargeAnswerEncoder {
             let mut recent = self.recent.lock();
             // The list has at most one entry per large body in memory.
             recent.retain(|it| !it.body.is_dropped() && it.key != key);
-            let (outcome, meta) = (answer.outcome, answer.meta.clone());
+            let outcome = answer.outcome;
+            let meta = answer.meta.clone();
             recent.push(RecentAnswer { key, outcome, meta, body });
         }
         Ok(answer)

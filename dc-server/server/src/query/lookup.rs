@@ -212,10 +212,8 @@ pub fn healthy_addresses(
         |it: &PlacedInstance<'_>| lookup.selection.worst_status.is_some() || is_passing(it);
     let address = |(host, instance): PlacedInstance<'_>| {
         let presentation = Presentation { wan, weight: None, qualifies_nodes: false };
-        let (node, service) = (
-            host.node().value.translate_address(wan),
-            instance.service().value.present(presentation),
-        );
+        let node = host.node().value.translate_address(wan);
+        let service = instance.service().value.present(presentation);
         let address = if service.address.is_empty() { &node.address } else { &service.address };
         (address.clone(), service.port)
     };
@@ -259,7 +257,8 @@ pub(super) fn body(
     sample: InstanceSample,
     visibility: &Visibility<'_>,
 ) -> Result<Bytes, RpcError> {
-    let (catalog, CatalogLookup { subject, selection, format }) = (state.catalog(), lookup);
+    let catalog = state.catalog();
+    let CatalogLookup { subject, selection, format } = lookup;
     let json = *format == AnswerFormat::Json;
     let InstancePortion { ignores_checks, qualifies_nodes, .. } = sample.portion;
     let shown = Presentation { wan: selection.wan, weight: None, qualifies_nodes };
@@ -300,11 +299,15 @@ pub(super) fn body(
             let mut found = instances(catalog, service, &selector, is_shown);
             let shown = Presentation { weight: sample.apply(&mut found), ..shown };
             let view = json::CatalogView { presentation: shown, ..view };
-            selector.with_destinations(catalog, service, &found, |found| match json {
-                true => json::health(view, found),
-                // The DNS interface omits instances with critical checks.
-                false if ignores_checks => records::instances(shown, remote, found),
-                false => records::health(shown, remote, found),
+            selector.with_destinations(catalog, service, &found, |found| {
+                if json {
+                    json::health(view, found)
+                } else if ignores_checks {
+                    // The DNS interface omits instances with critical checks.
+                    records::instances(shown, remote, found)
+                } else {
+                    records::health(shown, remote, found)
+                }
             })
         }
         LookupSubject::GatewayServices(name) => gateways::services(catalog, name, visibility),
@@ -359,7 +362,8 @@ fn node_instances<'a>(
 }
 
 fn residents(catalog: &Catalog, address: &Text, visibility: &Visibility<'_>) -> AddressMatches {
-    let (mut nodes, mut services) = (Vec::new(), BTreeSet::new());
+    let mut nodes = Vec::new();
+    let mut services = BTreeSet::new();
     for (host, instance) in catalog.at_address(address) {
         match instance.map(|instance| &instance.service().value.name) {
             _ if !visibility.shows_host(host) => {}
@@ -473,7 +477,8 @@ impl<'a> RecordSelector<'a> {
         lookup: &'a CatalogLookup,
         visibility: &'a Visibility<'a>,
     ) -> Result<Self, RpcError> {
-        let (selection, filter) = (&lookup.selection, Filter::for_lookup(lookup)?);
+        let selection = &lookup.selection;
+        let filter = Filter::for_lookup(lookup)?;
         let worst_behind = match (&lookup.subject, selection.worst_status) {
             (LookupSubject::Health { passing: true, .. }, _) | (_, Some(CheckStatus::Passing)) => {
                 CheckStatus::Passing

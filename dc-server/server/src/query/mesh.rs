@@ -129,8 +129,10 @@ pub(super) fn body(
     authorizer: &Authorizer,
     visibility: &Visibility<'_>,
 ) -> Result<Option<Bytes>, RpcError> {
-    let (entries, record) = (state.config_entries(), state.mesh_ca());
-    let (ca, index) = (record.get(), record.index());
+    let entries = state.config_entries();
+    let record = state.mesh_ca();
+    let ca = record.get();
+    let index = record.index();
     let list = |mut intentions: Vec<Intention>| {
         intention::sort(&mut intentions);
         Some(json!(intentions))

@@ -246,7 +246,8 @@ pub(super) fn body(
         RecordRead::KvKeys { prefix, separator } => keys::keys(kv, prefix, separator, visibility),
         RecordRead::ConfigRead { replicate: true, .. } => Some(state.config_entries().encode()),
         RecordRead::ConfigRead { kind, name, replicate: false } => {
-            let (kind, name) = (kind.as_deref(), name.as_deref());
+            let kind = kind.as_deref();
+            let name = name.as_deref();
             stored_records::config_entries(state.config_entries(), kind, name, visibility)?
         }
         RecordRead::AclReplicate => Some(state.acl().global().encode()),

@@ -22,7 +22,9 @@ impl<T> RecentBodies<T> {
     }
 
     pub(crate) fn add(&self, body: Arc<T>, len: usize, is_replaced: impl Fn(&T) -> bool) {
-        let (mut recent, mut total, mut has_oversized) = (self.0.lock(), 0, false);
+        let mut recent = self.0.lock();
+        let mut total = 0;
+        let mut has_oversized = false;
         recent.retain(|(body, _)| !is_replaced(body));
         recent.push_front((body, len));
         recent.truncate(BODIES_MAX);

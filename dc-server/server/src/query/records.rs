@@ -79,7 +79,8 @@ fn instance<'a>(
     (host, instance): &PlacedInstance<'a>,
     checks: Vec<&'a HealthCheck>,
 ) -> InstanceRecord<'a> {
-    let (node, service) = (&host.node().value, &instance.service().value);
+    let node = &host.node().value;
+    let service = &instance.service().value;
     InstanceRecord {
         node: node.translate_for_dns(presentation.wan),
         service: service.present_for_dns(presentation),

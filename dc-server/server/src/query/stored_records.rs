@@ -70,7 +70,8 @@ pub(super) fn coordinates<'a>(
     node: Option<&Text>,
     visibility: &Visibility<'_>,
 ) -> Option<Bytes> {
-    let (all, catalog) = (state.coordinates(), state.catalog());
+    let all = state.coordinates();
+    let catalog = state.catalog();
     let with_segment =
         |stored: &'a StoredCoordinate| (lan_segment::of_node(catalog, &stored.node), stored);
     match node {
@@ -87,7 +88,8 @@ pub(super) fn coordinates<'a>(
 /// Returns the index of an answer with coordinates, and whether the node has one. The answer also has the
 /// LAN segments of the nodes, which are in the catalog.
 pub(super) fn coordinates_head(state: &ReplicatedState, node: Option<&Text>) -> (u64, bool) {
-    let (all, catalog) = (state.coordinates(), state.catalog());
+    let all = state.coordinates();
+    let catalog = state.catalog();
     let Some(node) = node else {
         return (all.index().max(catalog.index_of(&CatalogPart::Nodes)), true);
     };

@@ -67,7 +67,8 @@ pub fn check_room(state: &ReplicatedState, op: &WriteOp) -> Result<(), RpcError>
             check_instances(state.catalog(), services, new.checks.iter().map(|it| (node, it)))
         }
         WriteOp::Txn { ops } => {
-            let (mut services, mut checks) = (Vec::new(), Vec::new());
+            let mut services = Vec::new();
+            let mut checks = Vec::new();
             for op in ops {
                 let TxnOp::Catalog(op) = op else { continue };
                 match &op.record {

@@ -34,7 +34,8 @@ async fn run(sources: ConfigSources, mut applied: FileDigests, changes: mpsc::Se
     let mut last = applied.clone();
     while !changes.is_closed() {
         sleep(INTERVAL).await;
-        let (sources, known) = (sources.clone(), last.clone());
+        let sources = sources.clone();
+        let known = last.clone();
         let Ok(current) = blocking::spawn(move || known.read_again(&sources)).await else { return };
         if current == last && current != applied {
             applied.clone_from(&current);

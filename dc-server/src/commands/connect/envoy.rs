@@ -98,7 +98,8 @@ struct AgentReader<'a, 'b> {
 }
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let (args, env) = (call.args, call.env);
+    let args = call.args;
+    let env = call.env;
     if let Some(flag) =
         OTHER_FLAGS()[3..].iter().find(|it| args.text(it.name).is_some_and(|it| it != "false"))
     {
@@ -149,7 +150,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 impl AgentReader<'_, '_> {
     /// Registers a gateway if the flags say so, and returns the registration that they name.
     fn registration(&mut self, gateway: Option<&GatewayFlags>) -> anyhow::Result<Registration> {
-        let (args, env) = (self.call.args, self.call.env);
+        let args = self.call.args;
+        let env = self.call.env;
         let variables = ["CONNECT_PROXY_ID", "CONNECT_SIDECAR_FOR"]
             .map(|it| env.get(it).filter(|it| !it.is_empty()));
         let names = match [args.text("proxy-id"), args.text("sidecar-for")] {

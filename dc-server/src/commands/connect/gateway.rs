@@ -38,7 +38,8 @@ const FLAGS: fn() -> Vec<Flag> = cli::flags! {
 
 pub(super) fn role(args: &ParsedArgs) -> anyhow::Result<Role> {
     let service = args.text("service").unwrap_or("mesh-gateway");
-    let (addr, wan_addr) = (socket_addr(args, "address")?, host_port(args, "wan-address")?);
+    let addr = socket_addr(args, "address")?;
+    let wan_addr = host_port(args, "wan-address")?;
     let register = if args.is_set("register") {
         let addr = addr.context("-register requires -address, for example -address=:8443")?;
         Some(GatewayRegistration { service: service.to_owned(), addr, wan_addr })

@@ -21,7 +21,7 @@ use drills::{
 };
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio_util::sync::CancellationToken;
-use topology::{Datacenter, duration};
+use topology::{Datacenter, duration, plan::TopologyPlan};
 
 use super::{
     DrillContext, DrillTask, against, embedded_drill, file_task, random_time, read_text,
@@ -145,29 +145,17 @@ async fn run_on(
 ) -> anyhow::Result<ExitCode> {
     let args = context.args;
     let layout = target.layout().clone();
-    let (plan, is_dry_run) = (layout.plan(), is_dry_run(args, positional));
+    let plan = layout.plan();
+    let is_dry_run = is_dry_run(args, positional);
     let say =
         |line: &str| if is_dry_run { println!("{line}") } else { context.progress.step(line) };
     say(&layout.description);
     layout.overview.iter().for_each(|line| say(&format!("  {line}")));
-    let (tasks, is_built_in) = match positional {
-        ["run" | "validate"] => (vec![embedded_drill("lose-datacenter")?], true),
-        ["run" | "validate", file] => (vec![file_task(file)?], false),
-        ["random"] => {
-            let text =
-                random::generate(&plan, context.seed, random_time(args)?, random::Overlap::None);
-            (vec![DrillTask { name: "random".to_owned(), text }], false)
-        }
-        ["all"] => (
-            DrillScript::all_embedded()
-                .map(|(name, _)| embedded_drill(name))
-                .collect::<Result<_, _>>()?,
-            true,
-        ),
-        _ => (vec![embedded_drill(positional[0])?], true),
-    };
-    let (dc, hold) = (&target_datacenter(args, &plan)?, hold(args, is_built_in)?);
-    let (mut drills, mut left_out) = (Vec::<(&str, ApplicationDrill)>::new(), Vec::new());
+    let (tasks, is_built_in) = select_tasks(context, positional, &plan)?;
+    let dc = &target_datacenter(args, &plan)?;
+    let hold = hold(args, is_built_in)?;
+    let mut drills = Vec::<(&str, ApplicationDrill)>::new();
+    let mut left_out = Vec::new();
     for DrillTask { name, text } in &tasks {
         match ApplicationDrill::new(
             DrillRequest { name, text, is_built_in, dc, probes, hold },
@@ -206,6 +194,34 @@ async fn run_on(
     run_drills(context, &drills, repetitions(args)?, run).await
 }
 
+/// Returns the drills that the arguments name, and whether they are built into the program.
+fn select_tasks(
+    context: &DrillContext<'_>,
+    positional: &[&str],
+    plan: &TopologyPlan,
+) -> anyhow::Result<(Vec<DrillTask>, bool)> {
+    Ok(match positional {
+        ["run" | "validate"] => (vec![embedded_drill("lose-datacenter")?], true),
+        ["run" | "validate", file] => (vec![file_task(file)?], false),
+        ["random"] => {
+            let text = random::generate(
+                plan,
+                context.seed,
+                random_time(context.args)?,
+                random::Overlap::None,
+            );
+            (vec![DrillTask { name: "random".to_owned(), text }], false)
+        }
+        ["all"] => (
+            DrillScript::all_embedded()
+                .map(|(name, _)| embedded_drill(name))
+                .collect::<Result<_, _>>()?,
+            true,
+        ),
+        _ => (vec![embedded_drill(positional[0])?], true),
+    })
+}
+
 fn hold(args: &ParsedArgs, is_built_in: bool) -> anyhow::Result<Duration> {
     let hold = args.value("for").map(duration::parse).transpose().context("-for")?;
     ensure!(hold <= Some(HOLD_MAX), "-for must be at most {}", duration::format(HOLD_MAX));
@@ -220,7 +236,8 @@ async fn run_drill(
     target: &mut impl FaultTarget,
     interrupt: &mut Interrupt,
 ) -> anyhow::Result<Option<DrillReport>> {
-    let (now, layout) = (OffsetDateTime::now_utc(), target.layout());
+    let now = OffsetDateTime::now_utc();
+    let layout = target.layout();
     let metadata = RunMetadata {
         drill: drill.script.name.clone(),
         about: drill.script.about.clone(),
@@ -229,7 +246,8 @@ async fn run_drill(
         began: now.format(&Rfc3339)?,
         seed: context.seed,
     };
-    let (stop, random) = (CancellationToken::new(), now.nanosecond().into());
+    let stop = CancellationToken::new();
+    let random = now.nanosecond().into();
     let run_context = RunContext { progress: &context.progress, interrupt: &stop, random };
     let mut running = pin!(runner::run(drill, target, &run_context));
     let result = tokio::select! {

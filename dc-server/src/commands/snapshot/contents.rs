@@ -169,7 +169,8 @@ fn on_nodes<T>(
     result: impl Fn(&Text, IndexedRecord<T>) -> TxnCatalogResult,
     queries: &QueryEngine,
 ) -> anyhow::Result<Vec<RecordValue>> {
-    let (mut nodes, mut results) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut results = Vec::new();
     for (node, record) in rows.into_iter().map(RecordRow::into_parts) {
         results.push(TxnResult::Record(result(&node, record)));
         nodes.push(node);

@@ -95,7 +95,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let key_groups = KeyGroups::from_flags(call)?;
     let path = call.working_dir.join(PathBuf::from(call.required_argument("FILE")?));
     let Contents { meta, types, keys } = Contents::read(&path, key_groups.as_ref())?;
-    let (types, keys) = (by_size(types), by_size(keys));
+    let types = by_size(types);
+    let keys = by_size(keys);
     if wants_json {
         let (stats, total) = json_stats(&types);
         let mut output = json!({ "Meta": meta, "Stats": stats, "TotalSize": total });
@@ -123,7 +124,8 @@ struct KeyGroups {
 
 impl KeyGroups {
     fn from_flags(call: &Invocation<'_>) -> anyhow::Result<Option<Self>> {
-        let (depth, filter) = (call.args.value("kvdepth"), call.args.value("kvfilter"));
+        let depth = call.args.value("kvdepth");
+        let filter = call.args.value("kvfilter");
         if !call.args.is_set("kvdetails") {
             if depth.is_some() || filter.is_some() {
                 bail!("-kvdepth and -kvfilter require -kvdetails");

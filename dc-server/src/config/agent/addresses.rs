@@ -221,7 +221,8 @@ impl<'a> ConfigBuilder<'a> {
         let lan_port = self.required_port("ports.serf_lan", LAN_PORT);
         let server_port = self.required_port("ports.server", SERVER_PORT);
         let wan_port = self.port("ports.serf_wan");
-        let (advertise, advertise_wan) = (advertise?, advertise_wan?);
+        let advertise = advertise?;
+        let advertise_wan = advertise_wan?;
         let link_port = if self.role == NodeRole::Server { server_port } else { 0 };
         let http_port = self.port("ports.http");
         let https_port = self.port("ports.https");
@@ -383,7 +384,8 @@ impl<'a> ConfigBuilder<'a> {
 
     fn unix_sockets(&mut self) -> UnixSockets {
         let owner = |path: &str| self.text(path).map(str::to_owned);
-        let (user, group) = (owner("unix_sockets.user"), owner("unix_sockets.group"));
+        let user = owner("unix_sockets.user");
+        let group = owner("unix_sockets.group");
         let mode = self.parse("unix_sockets.mode", |text| {
             let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
             mode.ok_or("an octal mode such as \"0660\"")

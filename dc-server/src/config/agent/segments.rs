@@ -144,8 +144,8 @@ impl ConfigBuilder<'_> {
         check_name(&name).map_err(|expected| format!("name must be {expected}"))?;
         let port = u16::try_from(port).ok().filter(|port| *port > 0);
         let port = port.ok_or("port must be from 1 to 65535: each segment needs its own")?;
-        let (bind, advertise) =
-            (self.segment_ip("bind", &bind)?, self.segment_ip("advertise", &advertise)?);
+        let bind = self.segment_ip("bind", &bind)?;
+        let advertise = self.segment_ip("advertise", &advertise)?;
         if advertise.is_some_and(|ip| ip.is_unspecified()) {
             return Err("advertise cannot be 0.0.0.0, :: or [::]".to_owned());
         }

@@ -131,7 +131,8 @@ fn reload_fails_if_a_variable_hides_a_new_secret() {
         let body = format!("tls {{ shared_secret = {secret:?} }}");
         local(&body, &[("CAUSEWAY_SHARED_SECRET", &old)]).unwrap()
     };
-    let (same, hidden) = (with_setting(&old), with_setting(&new));
+    let same = with_setting(&old);
+    let hidden = with_setting(&new);
     assert!(same.overridden.is_empty(), "{:?}", same.warnings);
     assert!(hidden.warnings.concat().contains("CAUSEWAY_SHARED_SECRET overrides it"));
     let error = check_overrides(&same, &hidden).unwrap_err().to_string();

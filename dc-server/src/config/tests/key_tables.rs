@@ -18,7 +18,8 @@ fn unsupported_keys_warn_once_each_even_if_null() {
 
 #[test]
 fn every_used_key_is_read() {
-    let (mut settings, host) = (MergedSettings::default(), host());
+    let mut settings = MergedSettings::default();
+    let host = host();
     // `tls.grpc` is only read with this port.
     let flags = request(&["-grpc-tls-port=8503"]).check_flags();
     flags.settings.into_iter().for_each(|setting| settings.merge(setting));

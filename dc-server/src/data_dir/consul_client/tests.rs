@@ -84,10 +84,10 @@ fn files_in(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
-        match path.is_dir() {
-            true if path.ends_with(OWN_DIRECTORY) => {}
-            true => found.extend(files_in(&path)),
-            false => found.push((path.clone(), fs::read(path).unwrap())),
+        if !path.is_dir() {
+            found.push((path.clone(), fs::read(path).unwrap()));
+        } else if !path.ends_with(OWN_DIRECTORY) {
+            found.extend(files_in(&path));
         }
     }
     found.sort();

@@ -114,7 +114,8 @@ pub(super) fn client(
     enrolment: &ClientEnrolment,
     sockets: Arc<dyn SocketFactory>,
 ) -> anyhow::Result<EnrolmentClient> {
-    let (dc, node) = (config.datacenter.clone(), config.node_name.clone());
+    let dc = config.datacenter.clone();
+    let node = config.node_name.clone();
     Ok(EnrolmentClient::new(EnrolmentConfig {
         me: Identity::new(dc, NodeRole::Client, Some(node)),
         authorities: enrolment.ca.clone(),

@@ -238,7 +238,8 @@ impl JwtVerifier {
                  not {node:?}"
             ));
         }
-        let (now, deadline) = (WallClock::System.now(), Instant::now() + JWT_TIMEOUT);
+        let now = WallClock::System.now();
+        let deadline = Instant::now() + JWT_TIMEOUT;
         let identity = login::verify(&self.method, jwt, now, &self.key_sets, deadline)
             .await
             .map_err(|error| error.to_string())?;

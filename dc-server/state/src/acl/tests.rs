@@ -181,7 +181,8 @@ fn the_first_management_token_is_created_once_unless_it_is_reset() {
 
 #[test]
 fn a_datacenter_with_replicated_tokens_has_its_management_token() {
-    let (mut primary, mut secondary) = (ReplicatedState::default(), ReplicatedState::default());
+    let mut primary = ReplicatedState::default();
+    let mut secondary = ReplicatedState::default();
     create(&mut primary, AclDefinition::token(token("t", "s", false)));
     let mut changes = RecordChanges::default();
     primary.acl().global().all().for_each(|record| {
@@ -230,7 +231,8 @@ fn commands() -> impl Strategy<Value = WriteOp> {
         let definition = match what {
             0 => policy(id, name, ""),
             1 => {
-                let (id, name) = (id.into(), name.into());
+                let id = id.into();
+                let name = name.into();
                 AclDefinition::role(Role { id, name, ..Role::default() })
             }
             what => AclDefinition::token(token(id, name, what == 2)),

@@ -58,7 +58,8 @@ impl Catalog {
         checks: Vec<HealthCheck>,
         touched: &mut ChangeSet,
     ) {
-        let (key, mut changes) = (self.interned_key(fold(node)), CatalogChanges::at(index));
+        let key = self.interned_key(fold(node));
+        let mut changes = CatalogChanges::at(index);
         checks.into_iter().for_each(|check| self.put_check(&mut changes, &key, check));
         self.commit_changes(changes, touched);
     }

@@ -108,8 +108,10 @@ impl Catalog {
     ) -> impl Iterator<Item = (FoldedKey, NodeRow<&CatalogNode>)> {
         self.hosts.range::<_, str>(range_after(after)).map(|(key, host)| {
             let IndexedRecord { value: node, create_index, modify_index } = &*host.node;
-            let (create_index, modify_index) = (*create_index, *modify_index);
-            let (index, checks_index) = (host.index, host.checks_index);
+            let create_index = *create_index;
+            let modify_index = *modify_index;
+            let index = host.index;
+            let checks_index = host.checks_index;
             (key.clone(), NodeRow { node, create_index, modify_index, index, checks_index })
         })
     }
@@ -156,7 +158,9 @@ impl Catalog {
     }
 
     pub fn restore_node(&mut self, row: NodeRow<CatalogNode>) {
-        let (key, index, checks_index) = (fold(&row.node.name), row.index, row.checks_index);
+        let key = fold(&row.node.name);
+        let index = row.index;
+        let checks_index = row.checks_index;
         self.insert_node_record(&key, row.into_record(), index);
         if let Some(host) = self.host_mut(&key) {
             host.checks_index = checks_index;

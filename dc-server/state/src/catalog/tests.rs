@@ -181,8 +181,8 @@ fn step(
         let now = part_lines(state.catalog(), part);
         assert_eq!(now, model.part_lines(part), "{part:?} after {op:?}");
         let changed = now != model_before.part_lines(part);
-        let (old_index, new_index) =
-            (before.catalog().index_of(part), state.catalog().index_of(part));
+        let old_index = before.catalog().index_of(part);
+        let new_index = state.catalog().index_of(part);
         assert!(
             new_index >= old_index,
             "the index of {part:?} fell from {old_index} to {new_index}"
@@ -203,7 +203,8 @@ fn the_catalog_matches_the_model_and_wakes_the_affected_watchers() {
     let wakes = WakeCounts::default();
     let mut runner = TestRunner::new(Config { failure_persistence: None, ..Config::default() });
     let done = runner.run(&prop::collection::vec(catalog_commands::ops(), 1..60), |ops| {
-        let (mut state, mut model) = (ReplicatedState::default(), CatalogModel::default());
+        let mut state = ReplicatedState::default();
+        let mut model = CatalogModel::default();
         for (index, op) in (1..).zip(&ops) {
             step(&mut state, &mut model, index, op, &wakes);
         }
@@ -211,6 +212,7 @@ fn the_catalog_matches_the_model_and_wakes_the_affected_watchers() {
     });
     done.unwrap_or_else(|error| panic!("{error}\n{runner}"));
     // A command may restore what it has changed, for example if it contains the same check twice.
-    let (total, unneeded) = (wakes.total.get(), wakes.unneeded.get());
+    let total = wakes.total.get();
+    let unneeded = wakes.unneeded.get();
     assert!(unneeded * 50 < total, "{unneeded} of {total} wake-ups were unneeded");
 }

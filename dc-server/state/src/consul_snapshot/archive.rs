@@ -181,8 +181,8 @@ impl<T> ArchiveFiles<T> {
         read_state: impl FnOnce(&mut dyn Read) -> Result<T, ConsulSnapshotError>,
     ) -> Result<(), ConsulSnapshotError> {
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-        let (len, len_max) =
-            (entry.size(), if name == STATE { STATE_LEN_MAX } else { FILE_LEN_MAX });
+        let len = entry.size();
+        let len_max = if name == STATE { STATE_LEN_MAX } else { FILE_LEN_MAX };
         if len > len_max {
             let text = format!("{name} has {len} bytes, the maximum is {len_max}");
             return Err(ConsulSnapshotError::TooLarge(text));

@@ -43,7 +43,8 @@ enum EntryValue {
 pub(super) fn decode(record: &[u8]) -> Option<Map<String, Value>> {
     let inner: Bytes = msgpack::decode(record).ok()?;
     let (kind, request) = split_value(&inner).ok()?;
-    let (kind, request) = (value::decode(&kind).ok()?, split_value(request).ok()?.0);
+    let kind = value::decode(&kind).ok()?;
+    let request = split_value(request).ok()?.0;
     let entry = match msgpack::decode::<EntryRequest>(&request).ok()?.entry {
         EntryValue::Encoded(entry) => value::decode(&split_value(&entry).ok()?.0).ok()?,
         EntryValue::Plain(GoValue(entry)) => entry,

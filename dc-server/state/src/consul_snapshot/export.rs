@@ -78,7 +78,8 @@ impl ExportSource {
         let mut report = ConversionReport::default();
         let mut notes = Vec::new();
         for entry in self.state.config_entries.all() {
-            let (kind, name) = (&*entry.definition.kind, &entry.definition.name);
+            let kind = &*entry.definition.kind;
+            let name = &entry.definition.name;
             if kind == SERVICE_INTENTIONS {
                 intentions::for_consul(&entry.definition, (0, 0), &mut notes);
             } else if !CONFIG_ENTRY_KINDS.contains(&kind) {
@@ -311,8 +312,8 @@ impl RecordWriter<'_> {
             "MinQuorum": settings.min_quorum,
             "ServerStabilizationTime": settings.server_stabilization_time.as_nanos() as u64,
         });
-        let (create_index, modify_index) =
-            (state.autopilot.create_index(), state.autopilot.modify_index());
+        let create_index = state.autopilot.create_index();
+        let modify_index = state.autopilot.modify_index();
         self.record(RecordKind::AUTOPILOT, &with_indexes(value, create_index, modify_index))
     }
 

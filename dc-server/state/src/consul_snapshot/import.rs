@@ -203,7 +203,8 @@ impl Importer {
 
     fn add_session(&mut self, record: SessionRecord) -> Result<(), SkipReason> {
         let definition = record.definition()?;
-        let (id, create_index) = (record.id, record.create_index);
+        let id = record.id;
+        let create_index = record.create_index;
         let sets_checks = self.state.checks_following(&definition).next().is_some();
         self.state.sessions.restore(Session { id, definition, create_index, sets_checks });
         Ok(())

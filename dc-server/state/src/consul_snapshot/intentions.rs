@@ -130,7 +130,8 @@ pub(super) fn for_consul(
     notes: &mut Vec<IntentionNote>,
 ) -> Vec<Value> {
     let convert = |mut intention: Intention| {
-        let (source, destination) = (&intention.source_name, &intention.destination_name);
+        let source = &intention.source_name;
+        let destination = &intention.destination_name;
         if intention.id.is_empty() {
             intention.id = id(source, destination).into();
         }

@@ -181,7 +181,8 @@ pub(super) fn split_value(mut data: &[u8]) -> Result<(Vec<u8>, &[u8]), ConsulSna
 /// Appends the next value to `out`.
 fn read_value(input: &mut impl Read, out: &mut Vec<u8>) -> Result<(), ConsulSnapshotError> {
     // The number of values that are left at each level.
-    let (mut levels, mut count) = (vec![1_u64], 0);
+    let mut levels = vec![1_u64];
+    let mut count = 0;
     while let Some(left) = levels.last_mut() {
         if *left == 0 {
             levels.pop();

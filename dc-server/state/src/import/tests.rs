@@ -44,7 +44,8 @@ fn import_lock(state: &mut ReplicatedState, holder: Option<(&str, &[&str])>) {
 }
 
 fn acquire(state: &mut ReplicatedState) -> ApplyResult {
-    let (key, session) = ("lock".to_owned(), "own".into());
+    let key = "lock".to_owned();
+    let session = "own".into();
     let lock = KvLock { verb: LockVerb::Acquire, key, session, value: "own".into(), flags: 0 };
     write(state, Author::User, &WriteOp::KvLock(lock))
 }
@@ -105,7 +106,8 @@ fn the_lock_of_a_session_that_has_ended_in_consul_is_delayed() {
 fn a_failed_check_does_not_end_the_copy_of_a_session() {
     let mut state = locked_state();
     let node = CatalogNode { name: "n1".into(), ..Default::default() };
-    let (node_checks, keys) = (vec!["serfHealth".into()], vec!["lock".into()]);
+    let node_checks = vec!["serfHealth".into()];
+    let keys = vec!["lock".into()];
     let definition =
         SessionDefinition { node: node.name.clone(), node_checks, ..Default::default() };
     let sessions = vec![ImportedSession { id: "theirs".into(), definition, keys }];
@@ -154,7 +156,8 @@ proptest! {
     ) {
         let mut state = ReplicatedState::default();
         begin(&mut state, "s1");
-        let (mut values, mut by_users) = (BTreeMap::new(), BTreeSet::new());
+        let mut values = BTreeMap::new();
+        let mut by_users = BTreeSet::new();
         for (author, key, value) in steps {
             let author = [Author::User, Author::Import, Author::OverwritingImport][author];
             let op = match &value {
@@ -171,7 +174,8 @@ proptest! {
         for (key, value) in values {
             prop_assert_eq!(state.kv().get(&key).map(|it| it.value.clone()), value.map(Into::into));
         }
-        let (mut encoder, mut decoder) = (SnapshotEncoder::new(state.clone(), ()), SnapshotDecoder::<()>::default());
+        let mut encoder = SnapshotEncoder::new(state.clone(), ());
+        let mut decoder = SnapshotDecoder::<()>::default();
         while let Some(chunk) = encoder.next_chunk().unwrap() {
             decoder.feed(&chunk).unwrap();
         }

@@ -78,7 +78,8 @@ impl KvTable {
         let is_incomplete = from.index < self.reaped && from.reaped != self.reaped;
         let since = if is_incomplete || from.index > self.index { 0 } else { from.index };
         let mut page = KvDiff { since, ..KvDiff::default() };
-        let (mut len, mut upto) = (0, since);
+        let mut len = 0;
+        let mut upto = since;
         for (index, row) in self.changes_after(since, prefixes) {
             if len >= len_aim && index > upto {
                 page.target = Some(self.index);
@@ -192,8 +193,10 @@ mod tests {
             changes in prop::collection::vec(changes(), 1..80),
         ) {
             let prefixes = ["a/".to_owned(), "b/".to_owned()];
-            let (mut table, mut copy) = (KvTable::default(), KvTable::default());
-            let (mut progress, mut forgotten) = (KvProgress::default(), 0);
+            let mut table = KvTable::default();
+            let mut copy = KvTable::default();
+            let mut progress = KvProgress::default();
+            let mut forgotten = 0;
             for (index, change) in (1..).zip(changes) {
                 let mut touched = ChangeSet::default();
                 match change {
@@ -219,7 +222,8 @@ mod tests {
                         let bytes = topology::msgpack::encode(&page).unwrap();
                         let page: KvDiff = topology::msgpack::decode(&bytes).unwrap();
                         prop_assert!(page.since() == 0 || page.since() == progress.index);
-                        let (upto, more) = (page.upto(), page.target().is_some());
+                        let upto = page.upto();
+                        let more = page.target().is_some();
                         let before = copy.clone();
                         copy.patch(page, &mut touched);
                         prop_assert!(changed || progress.index < forgotten || copy == before

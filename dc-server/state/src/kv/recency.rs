@@ -70,7 +70,8 @@ mod tests {
         for (name, index) in names.iter().zip(1..) {
             table.replace(name, None, index);
         }
-        let (previous, index) = (names.iter().position(|it| **it == *last_changed), 2 * keys + 1);
+        let previous = names.iter().position(|it| **it == *last_changed);
+        let index = 2 * keys + 1;
         table.replace(&last_changed.into(), previous.map(|at| at as u64 + 1), index);
         let visited = Cell::new(0);
         let matching = names.iter().zip(1..).filter(|(name, _)| name.starts_with(prefix));

@@ -136,7 +136,8 @@ impl KvTable {
                     _ => lock.clone(),
                 }
             });
-            let (value, flags) = (entry.value.clone(), entry.flags);
+            let value = entry.value.clone();
+            let flags = entry.flags;
             let entry = KvEntry { value, flags, create_index: index, modify_index: index, lock };
             (key.clone(), entry)
         };

@@ -366,7 +366,8 @@ proptest! {
             let (applied, touched) = test.apply_after(pause_ms, &op);
             let state = &test.state;
             check_consistency(state);
-            let (held_before, held) = (holders(&before), holders(state));
+            let held_before = holders(&before);
+            let held = holders(state);
             for (key, (session, fence)) in &held {
                 match held_before.get(key) {
                     Some(same) if same.0 == *session && same.1 == *fence => {}

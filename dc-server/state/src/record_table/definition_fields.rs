@@ -9,7 +9,8 @@ pub fn serialize<D: RecordDefinition, S: Serializer>(
     definition: &D,
     serializer: S,
 ) -> Result<S::Ok, S::Error> {
-    let (kind, name) = (definition.kind().clone(), definition.name().clone());
+    let kind = definition.kind().clone();
+    let name = definition.name().clone();
     RecordText { kind, name, body: definition.body().clone() }.serialize(serializer)
 }
 

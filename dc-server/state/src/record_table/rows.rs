@@ -141,7 +141,8 @@ impl<D: RecordDefinition> RecordTable<D> {
         let kinds = self.kinds.iter().map(|(name, kind)| (name.clone(), kind.index));
         let deletions =
             self.deletions().map(|(key, time)| (key.kind.clone(), Text::from(&*key.name), *time));
-        let (kinds, deletions) = (kinds.collect_map(), deletions.collect());
+        let kinds = kinds.collect_map();
+        let deletions = deletions.collect();
         TableIndexes { index: self.index, kinds, deletions, forgotten: self.forgotten }
     }
 

@@ -119,7 +119,8 @@ fn model_of(table: &ConfigEntryTable) -> ConfigEntryModel {
 proptest! {
     #[test]
     fn the_table_matches_the_model(ops in prop::collection::vec(ops(), 1..40)) {
-        let (mut state, mut model) = (ReplicatedState::default(), ConfigEntryModel::new());
+        let mut state = ReplicatedState::default();
+        let mut model = ConfigEntryModel::new();
         for (index, op) in (1..).zip(&ops) {
             let before = state.config_entries().clone();
             let old = model.clone();

@@ -32,7 +32,8 @@ impl Cluster {
 
     fn apply(&mut self, op: &WriteOp) -> ApplyResult {
         self.now_ms += 10;
-        let (stamp_ms, written_ms) = (Some(self.now_ms), Some(self.now_ms));
+        let stamp_ms = Some(self.now_ms);
+        let written_ms = Some(self.now_ms);
         let command = LogCommand { stamp_ms, written_ms, ..LogCommand::new(None, op) };
         let index = self.state.applied() + 1;
         self.state.apply(index, &command, &mut ChangeSet::default()).unwrap()
@@ -119,7 +120,8 @@ proptest! {
     ) {
         let locks: Vec<WriteOp> = locks.into_iter().map(|(_, op)| op).collect();
         let mut cluster = Cluster::new(1_000).with(&saved).with(&locks);
-        let (snapshot, expected) = (cluster.save(), content(&cluster.state));
+        let snapshot = cluster.save();
+        let expected = content(&cluster.state);
         cluster = cluster.with(&later).with(&[set("later", "x")]);
         let index = cluster.restore(&snapshot, RestoreScope::Primary);
         prop_assert_eq!(content(&cluster.state), expected.clone());
@@ -179,7 +181,8 @@ fn a_snapshot_without_a_header_is_rejected() {
     assert_eq!(decoder.check_complete(), Ok(()));
     let magic = &snapshot[..MAGIC.len()];
     let totals = msgpack::encode(&FrameTotals::default()).unwrap();
-    let (len, crc) = (totals.len() as u32, checksum(END, &totals));
+    let len = totals.len() as u32;
+    let crc = checksum(END, &totals);
     let head = [&[END][..], &len.to_be_bytes(), &crc.to_be_bytes()].concat();
     let mut cluster = Cluster::new(1_000);
     cluster.stage(&[magic, &head, &totals].concat(), 100);
@@ -261,7 +264,8 @@ fn fencing_numbers_increase_after_a_restore() {
     let fence = |cluster: &Cluster, key| cluster.state.kv().get(key).unwrap().fence().unwrap();
     let ops = [session("s"), acquire("kept", "s"), acquire("lost", "s"), set("x", "1")];
     let mut cluster = Cluster::new(1_000).with(&ops);
-    let (snapshot, kept) = (cluster.save(), fence(&cluster, "kept"));
+    let snapshot = cluster.save();
+    let kept = fence(&cluster, "kept");
     cluster.apply(&lock(LockVerb::Release, "lost", "s"));
     cluster.apply(&session("t"));
     cluster.apply(&acquire("lost", "t"));
@@ -294,7 +298,8 @@ fn restored_records_are_later_than_those_of_other_datacenters() {
         [("web", ChangeKind::Set), ("db", ChangeKind::Set), ("new", ChangeKind::Delete)]
     {
         let key = RecordKey::new(&"service-resolver".into(), name);
-        let (earlier, change) = (copy.latest_change(&key), restored.latest_change(&key).unwrap());
+        let earlier = copy.latest_change(&key);
+        let change = restored.latest_change(&key).unwrap();
         assert_eq!(change.kind, kind);
         assert!(earlier.unwrap().time < change.time, "{name}");
     }
@@ -310,7 +315,8 @@ fn a_secondary_datacenter_keeps_the_records_of_the_primary() {
     let mut cluster = Cluster::new(2_000).with(&[entry("db", "v1"), token("h", false)]);
     let before = cluster.state.clone();
     cluster.restore(&saved.save(), RestoreScope::Secondary);
-    let (state, acl) = (&cluster.state, cluster.state.acl());
+    let state = &cluster.state;
+    let acl = cluster.state.acl();
     assert_eq!(state.config_entries(), before.config_entries());
     assert_eq!(acl.global(), before.acl().global());
     assert!(acl.token(&Secret::new("secret-l")).is_some());

@@ -72,9 +72,12 @@ impl RequestColumns {
     pub(super) fn write<'a>(
         requests: impl Iterator<Item = (RequestId, &'a RecentRequest)>,
     ) -> (Self, Option<RequestId>) {
-        let (mut ids, mut indexes, mut applied) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut indexes = Vec::new();
+        let mut applied = Vec::new();
         let mut columns = Self::default();
-        let (mut last, mut last_index) = (None::<RequestId>, 0_u64);
+        let mut last = None::<RequestId>;
+        let mut last_index = 0_u64;
         for (id, remembered) in requests {
             let before = last.map_or(0, |id| id.0.as_u128());
             write_varint(&mut ids, id.0.as_u128().wrapping_sub(before));
@@ -107,17 +110,23 @@ impl RequestColumns {
             });
             (last, last_index) = (Some(id), remembered.index);
         }
-        let (ids, indexes, applied) = (ids.into(), indexes.into(), applied.into());
+        let ids = ids.into();
+        let indexes = indexes.into();
+        let applied = applied.into();
         (Self { ids, indexes, applied, ..columns }, last)
     }
 
     /// Decodes the requests; `None` if the columns do not match.
     fn read(self) -> Option<Vec<(RequestId, RecentRequest)>> {
-        let (mut ids, mut indexes) = (&*self.ids, &*self.indexes);
-        let (mut outcomes, mut refusals) = (self.outcomes.into_iter(), self.refusals.into_iter());
+        let mut ids = &*self.ids;
+        let mut indexes = &*self.indexes;
+        let mut outcomes = self.outcomes.into_iter();
+        let mut refusals = self.refusals.into_iter();
         let mut acl_records = self.acl_records.into_iter();
-        let (mut sessions, mut fences) = (self.sessions.into_iter(), self.fences.into_iter());
-        let (mut id, mut index) = (0_u128, 0_u64);
+        let mut sessions = self.sessions.into_iter();
+        let mut fences = self.fences.into_iter();
+        let mut id = 0_u128;
+        let mut index = 0_u64;
         let mut requests = Vec::with_capacity(self.applied.len());
         for number in &self.applied {
             id = id.wrapping_add(read_varint(&mut ids)?);

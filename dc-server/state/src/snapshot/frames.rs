@@ -98,11 +98,14 @@ impl FrameReader {
 
     /// Checks that the file is complete, after all frames were read.
     pub fn finish(&self) -> Result<(), SnapshotFormatError> {
-        match self.has_ended && self.buffer.is_empty() {
-            true => Ok(()),
-            false if self.offset == 0 && self.buffer.is_empty() => Err(SnapshotFormatError::Empty),
-            false if !self.has_magic => Err(SnapshotFormatError::OtherFile),
-            false => Err(self.damaged("the file is incomplete")),
+        if self.has_ended && self.buffer.is_empty() {
+            Ok(())
+        } else if self.offset == 0 && self.buffer.is_empty() {
+            Err(SnapshotFormatError::Empty)
+        } else if self.has_magic {
+            Err(self.damaged("the file is incomplete"))
+        } else {
+            Err(SnapshotFormatError::OtherFile)
         }
     }
 

@@ -307,7 +307,9 @@ fn next_rows<P, R: Serialize>(
     rows: impl Iterator<Item = (P, R)>,
     size: impl Fn(&R) -> usize,
 ) -> NextFrame<P> {
-    let (mut frame, mut last, mut bytes) = (Vec::new(), None, 0);
+    let mut frame = Vec::new();
+    let mut last = None;
+    let mut bytes = 0;
     for (position, row) in rows {
         bytes += size(&row);
         frame.push(row);

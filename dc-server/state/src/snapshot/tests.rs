@@ -155,7 +155,8 @@ fn thousands_of_sessions_and_lock_delays_take_several_frames() {
 
 #[test]
 fn a_restore_continues_from_a_snapshot() {
-    let (id, archive) = (Uuid::from_u128(7), encoded(&state(2_000, 100)));
+    let id = Uuid::from_u128(7);
+    let archive = encoded(&state(2_000, 100));
     let stage = |(part, data): (usize, &[u8])| WriteOp::StageSnapshot {
         id,
         part: part as u32,
@@ -182,9 +183,11 @@ fn a_restore_continues_from_a_snapshot() {
 fn a_node_with_very_many_services_takes_several_frames() {
     let registrations = (1..=2000).map(|number| {
         let name = format!("web-{number}");
-        let (service_id, output) = (name.as_str().into(), "x".repeat(100).into());
+        let service_id = name.as_str().into();
+        let output = "x".repeat(100).into();
         let check = HealthCheck { service_id, output, ..check(&name, CheckStatus::default()) };
-        let (service, checks) = (Some(service(&name, &name)), vec![check]);
+        let service = Some(service(&name, &name));
+        let checks = vec![check];
         register(Registration { service, checks, ..node("sync") })
     });
     let state = state_after(&registrations.collect::<Vec<_>>());
@@ -257,7 +260,8 @@ fn full_state() -> ReplicatedState {
     let entry = r#"{"Kind":"service-resolver","Name":"web","Redirect":{"Service":"alt"}}"#;
     let definition = ConfigEntryDefinition::parse(entry).unwrap();
     let session = |id: &str| {
-        let (node, lock_delay_ms) = ("n1".into(), 15_000);
+        let node = "n1".into();
+        let lock_delay_ms = 15_000;
         let definition = SessionDefinition { node, lock_delay_ms, ..SessionDefinition::default() };
         WriteOp::SessionCreate { id: id.into(), definition }
     };
@@ -266,7 +270,8 @@ fn full_state() -> ReplicatedState {
     };
     let updates = vec![CoordinateUpdate { node: "n1".into(), coordinate: Coordinate::ORIGIN }];
     let keys = Confidential(vec!["a".into(), "b".into()]);
-    let (id, data) = (Uuid::from_u128(7), Bytes::from_static(MAGIC).into());
+    let id = Uuid::from_u128(7);
+    let data = Bytes::from_static(MAGIC).into();
     let ops = [
         register(registration),
         WriteOp::ConfigSet { definition, cas: None },

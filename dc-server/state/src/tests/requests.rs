@@ -29,7 +29,8 @@ fn a_request_is_remembered_for_a_minute_of_the_leaders_clocks() {
         state.apply(index, &command, &mut ChangeSet::default()).unwrap();
         state.kv().get("a").unwrap().modify_index
     };
-    let (one, other) = (1_800_000_000_000, 1_700_000_000_000);
+    let one = 1_800_000_000_000;
+    let other = 1_700_000_000_000;
     assert_eq!(write(1, 1, one), 1);
     // Twenty thousand writes per second. Meanwhile, the leader changes, and the clock of the new
     // one is far behind.

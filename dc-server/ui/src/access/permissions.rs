@@ -23,7 +23,8 @@ pub(super) async fn of_token(cx: &Context<'_>, dc: &str, id: &str) -> Markup {
 /// `token` is an expanded one.
 fn show(cx: &Context<'_>, dc: &str, token: &Value) -> Markup {
     let list = |field: &str| token[field].as_array().map_or(&[][..], Vec::as_slice);
-    let (rules, policies) = (list("EffectiveRules"), list("ExpandedPolicies"));
+    let rules = list("EffectiveRules");
+    let policies = list("ExpandedPolicies");
     let default = match text(token, "AgentACLDefaultPolicy") {
         "deny" => "denied",
         _ => "allowed",

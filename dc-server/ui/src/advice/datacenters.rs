@@ -200,7 +200,8 @@ fn title(status: &FederationStatus, problem: Problem, datacenters: &[&Datacenter
         (Problem::OneWay, _) => format!("{own} cannot reach {names}, although packets arrive"),
         (Problem::Leaderless, _) => format!("{names} {has} no leader"),
         (Problem::Partial, [dc]) => {
-            let (down, (_, all)) = (dc.failed_servers().count(), dc.servers_up());
+            let down = dc.failed_servers().count();
+            let (_, all) = dc.servers_up();
             format!(
                 "{down} of {all} servers of {names} {}",
                 if down == 1 { "is down" } else { "are down" }

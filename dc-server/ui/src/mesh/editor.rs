@@ -45,7 +45,8 @@ impl IntentionForm {
     }
 
     fn with_entered(self, form: &Fields) -> Self {
-        let (action, description) = (form.get("effect").into(), form.get("description").into());
+        let action = form.get("effect").into();
+        let description = form.get("description").into();
         Self { action, description, ..self }
     }
 

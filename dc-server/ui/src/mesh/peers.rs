@@ -80,8 +80,10 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page,
         upstreams(cx, dc, name, wanted),
         connections::of_service(cx, dc, name),
     );
-    let (inbound, outbound) = (inbound?, outbound?);
-    let (sources, destinations) = (inbound.peers(wanted), outbound.peers(wanted));
+    let inbound = inbound?;
+    let outbound = outbound?;
+    let sources = inbound.peers(wanted);
+    let destinations = outbound.peers(wanted);
     let longest = sources.len().max(destinations.len()).max(upstreams.as_ref().map_or(0, Vec::len));
     let pager = Pager::new(&cx.request.query, longest);
     let content = html! {

@@ -43,7 +43,8 @@ async fn each_source_is_shown_with_the_rule_that_decides() {
         let api = hostile_api().with("/v1/connect/intentions/match", json!({ "db": intentions }));
         rows(&get(&api, "/ui/dc1/services/db/intentions").await.2)
     };
-    let (web, batch) = (intention("web", "db", "allow"), intention("batch", "*", "allow"));
+    let web = intention("web", "db", "allow");
+    let batch = intention("batch", "*", "allow");
     let expected = [
         "batch | denied | * → db",
         "web | allowed | web → db",

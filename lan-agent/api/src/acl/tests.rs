@@ -147,7 +147,8 @@ fn tokens_that_read_the_same_names_share_a_view() {
     // A permission to write does not change what is readable.
     let writer = rules(&[service(exact("web"), Rule::Write)]);
     assert_eq!(view(&deny_by_default(&[rules(&everything), writer.clone()])), 0);
-    let (web, nothing) = (view(&deny_by_default(&[writer])), view(&deny_by_default(&[])));
+    let web = view(&deny_by_default(&[writer]));
+    let nothing = view(&deny_by_default(&[]));
     assert!(web != 0 && nothing != 0 && web != nothing);
     let reader = rules(&[service(exact("web"), Rule::Read), service(prefix("x"), Rule::Deny)]);
     assert_eq!(view(&deny_by_default(&[reader])), web);
@@ -240,7 +241,8 @@ proptest! {
         let of = |policies: &[RuleSet]| deny_by_default(
             &policies.iter().cloned().map(Arc::new).collect::<Vec<_>>(),
         );
-        let (one, two) = (of(&one), of(&two));
+        let one = of(&one);
+        let two = of(&two);
         let readable = |it: &Authorizer| {
             names().into_iter().filter(|name| it.may_read(Resource::Key, name)).collect::<Vec<_>>()
         };

@@ -306,10 +306,12 @@ pub(super) fn read_for_service(
 fn read(mut fields: RecordFields<'_>) -> Result<Option<CheckDefinition>, DefinitionError> {
     let id = fields.id("checkid")?;
     let id = if id.is_empty() { fields.id("id")? } else { id };
-    let (name, notes) = (fields.id("name")?, fields.text("notes")?);
+    let name = fields.id("name")?;
+    let notes = fields.text("notes")?;
     let service_id = fields.text("serviceid")?;
     let status = status(&mut fields)?;
-    let (interval, ttl) = (fields.get("interval")?, fields.get("ttl")?);
+    let interval = fields.get("interval")?;
+    let ttl = fields.get("ttl")?;
     let timeout = fields.get("timeout")?;
     let thresholds = thresholds(&mut fields)?;
     let deregister_after: Duration = fields.get("deregistercriticalserviceafter")?;
@@ -413,7 +415,8 @@ fn probe(fields: &mut RecordFields<'_>) -> Result<Option<Probe>, DefinitionError
         tls: tls.clone(),
     };
     let mut target = |name: &str, tls_field: &str, use_tls: bool| {
-        let (target, given) = (fields.text(name)?, fields.get::<Option<bool>>(tls_field)?);
+        let target = fields.text(name)?;
+        let given = fields.get::<Option<bool>>(tls_field)?;
         let use_tls = given.unwrap_or(use_tls);
         Ok::<_, DefinitionError>(TargetProbe { target, use_tls, tls: tls.clone() })
     };
@@ -422,7 +425,8 @@ fn probe(fields: &mut RecordFields<'_>) -> Result<Option<Probe>, DefinitionError
     let tcp = target("tcp", "tcpusetls", false)?;
     let udp = fields.text("udp")?;
     let os_service = fields.text("osservice")?;
-    let (node, service) = (fields.text("aliasnode")?, fields.text("aliasservice")?);
+    let node = fields.text("aliasnode")?;
+    let service = fields.text("aliasservice")?;
     Ok(Some(if !docker.container.is_empty() {
         Probe::Docker(docker)
     } else if !args.is_empty() {

@@ -69,7 +69,8 @@ pub(super) fn read(mut fields: RecordFields<'_>) -> Result<(Text, Registration),
     let checks = list.into_iter().map(|fields| {
         let (named, check) = check(fields)?;
         if !named.is_empty() && named != node.name {
-            let (named, name) = (&*named, &*node.name);
+            let named = &*named;
+            let name = &*node.name;
             return Err(DefinitionError::invalid(format!(
                 "check node {named:?} does not match node {name:?}"
             )));
@@ -86,7 +87,8 @@ pub(super) fn read_deregistration(
 ) -> Result<(Text, Deregistration), DefinitionError> {
     let dc = fields.text("datacenter")?;
     let node = fields.text("node")?;
-    let (service, check) = (fields.text("serviceid")?, fields.text("checkid")?);
+    let service = fields.text("serviceid")?;
+    let check = fields.text("checkid")?;
     fields.finish(IGNORED_FIELDS)?;
     if node.is_empty() {
         return Err(DefinitionError::invalid("Must provide node"));
@@ -145,7 +147,8 @@ pub(super) fn check_service(service: &CatalogService) -> Result<(), DefinitionEr
 /// Parses a check and the name of its node.
 pub(super) fn check(mut fields: RecordFields<'_>) -> Result<(Text, HealthCheck), DefinitionError> {
     let node = fields.id("node")?;
-    let (id, name) = (fields.id("checkid")?, fields.id("name")?);
+    let id = fields.id("checkid")?;
+    let name = fields.id("name")?;
     let id = if id.is_empty() { name.clone() } else { id };
     if id.is_empty() {
         return Err(FieldError::new("a check needs a CheckID or a Name").into());
@@ -187,7 +190,8 @@ pub(super) fn check(mut fields: RecordFields<'_>) -> Result<(Text, HealthCheck),
 fn definition(fields: RecordFields<'_>) -> Result<(&'static str, Text), DefinitionError> {
     let displayed = fields.normalize(DEFINITION)?;
     let has = |name: &str| displayed.contains_key(name);
-    let (runs, script) = (has("Interval"), has("ScriptArgs"));
+    let runs = has("Interval");
+    let script = has("ScriptArgs");
     let kind = match () {
         () if has("GRPC") && runs => "grpc",
         () if has("HTTP") && runs => "http",

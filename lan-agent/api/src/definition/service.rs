@@ -111,12 +111,14 @@ pub(super) fn read_parts<'a>(
     name_field: &str,
     default_kind: &str,
 ) -> Result<ServiceParts<'a>, DefinitionError> {
-    let (id, name) = (fields.id("id")?, fields.name(name_field)?);
+    let id = fields.id("id")?;
+    let name = fields.name(name_field)?;
     let kind = fields.text("kind")?;
     let kind = if kind.is_empty() { default_kind.into() } else { kind };
     let proxy = proxy::read(fields, &kind)?;
     let mut connect: RecordFields<'_> = fields.get("connect")?;
-    let (connect_native, sidecar) = (connect.get("native")?, connect.object("sidecarservice")?);
+    let connect_native = connect.get("native")?;
+    let sidecar = connect.object("sidecarservice")?;
     connect.reject_mistakes(&[], &["check", "checks", "port", "proxy", "upstreams"])?;
     let ports = ports(fields)?;
     let service = CatalogService {
@@ -160,7 +162,8 @@ impl FromJson<'_> for ServiceAddress {
 impl FromJson<'_> for ServicePort {
     fn from_json(value: JsonField<'_>) -> Result<Self, FieldError> {
         let mut fields = RecordFields::from_json(value)?;
-        let (name, port) = (fields.get("name")?, fields.get("port")?);
+        let name = fields.get("name")?;
+        let port = fields.get("port")?;
         let read = Self { name, port, is_default: fields.get("default")? };
         fields.finish(&[]).map(|()| read)
     }
@@ -199,7 +202,8 @@ fn default_port(port: u16, ports: &[ServicePort]) -> Result<u16, DefinitionError
 /// `Passing`. The catalog ignores invalid weights. Everything as in Consul.
 fn weights(fields: &mut RecordFields<'_>) -> Result<Weights, DefinitionError> {
     let Some(mut inner) = fields.object("weights")? else { return Ok(Weights::default()) };
-    let (passing, warning) = (inner.get("passing"), inner.get::<Option<u16>>("warning"));
+    let passing = inner.get("passing");
+    let warning = inner.get::<Option<u16>>("warning");
     inner.finish(&[])?;
     if fields.format() == RecordFormat::Catalog {
         return Ok(match (passing, warning) {
@@ -209,7 +213,8 @@ fn weights(fields: &mut RecordFields<'_>) -> Result<Weights, DefinitionError> {
             _ => Weights::default(),
         });
     }
-    let (passing, warning) = (passing?, warning?);
+    let passing = passing?;
+    let warning = warning?;
     if passing == Some(0) {
         return Err(DefinitionError::invalid("Invalid Weights: Passing must be greater than 0"));
     }

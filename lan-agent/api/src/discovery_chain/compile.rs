@@ -107,7 +107,8 @@ pub fn compile(
 /// Returns the kinds and names of all entries that the chain of a service may depend on, including missing
 /// ones.
 pub fn dependencies(entries: &impl ConfigEntries, service: &Text) -> Vec<(&'static str, Text)> {
-    let (mut found, mut seen) = (vec![(PROXY_DEFAULTS, GLOBAL.into())], BTreeSet::new());
+    let mut found = vec![(PROXY_DEFAULTS, GLOBAL.into())];
+    let mut seen = BTreeSet::new();
     let mut pending = vec![service.clone()];
     found.push((SERVICE_ROUTER, service.clone()));
     pending.extend(
@@ -264,7 +265,8 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
         self.add_branch()?;
         definition.headers.check()?;
         let ServiceSplit { weight, service, service_subset, headers } = &definition;
-        let (service, weight) = (if service.is_empty() { own } else { service }, *weight);
+        let service = if service.is_empty() { own } else { service };
+        let weight = *weight;
         if service_subset.is_empty() && !is_same_name(service, own) {
             if outer.iter().any(|other| is_same_name(other, service)) {
                 return Err(FieldError::new(format!("the splitter of {service} leads back here")));
@@ -431,8 +433,8 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
     }
 
     fn protocol(&self, service: &str) -> Result<Protocol, String> {
-        let (defaults, global) =
-            (self.body(SERVICE_DEFAULTS, service), self.body(PROXY_DEFAULTS, GLOBAL));
+        let defaults = self.body(SERVICE_DEFAULTS, service);
+        let global = self.body(PROXY_DEFAULTS, GLOBAL);
         let settings = [&defaults["Protocol"], &global["Config"]["protocol"]];
         let name = settings.into_iter().filter_map(Value::as_str).find(|name| !name.is_empty());
         name.map_or(Ok(Protocol::Tcp), Protocol::parse)

@@ -59,7 +59,8 @@ fn routes(chain: &DiscoveryChain) -> Vec<String> {
 
 #[test]
 fn the_default_chain_has_the_json_of_consul() {
-    let (id, name) = ("web.default.default.dc1", "web.default.dc1.internal.x.consul");
+    let id = "web.default.default.dc1";
+    let name = "web.default.dc1.internal.x.consul";
     let expected = json!({
         "ServiceName": "web", "Namespace": "default", "Partition": "default", "Datacenter": "dc1",
         "Default": true, "Protocol": "tcp", "StartNode": format!("resolver:{id}"),

@@ -132,8 +132,9 @@ impl FilterSchema {
 
     /// Returns all selectors.
     pub(super) fn selectors(self) -> Vec<KnownSelector> {
-        let (node, service, check) =
-            (CatalogNode::default(), CatalogService::default(), HealthCheck::default());
+        let node = CatalogNode::default();
+        let service = CatalogService::default();
+        let check = HealthCheck::default();
         let node = NodeView { datacenter: "", node: &node }.fields();
         let service = service.fields();
         let check = CheckView { node: "", check: &check, tags: &[] }.fields();
@@ -151,7 +152,8 @@ impl FilterSchema {
             FilterSchema::Health => {
                 let mut known = selectors("Node.", &node, Subject::Node);
                 known.extend(selectors("Service.", &service, Subject::Service));
-                let (path, field_type) = ("Checks".to_owned(), FilterFieldType::Records);
+                let path = "Checks".to_owned();
+                let field_type = FilterFieldType::Records;
                 known.push(KnownSelector { path, subject: Subject::Checks, parts: 0, field_type });
                 known.extend(selectors("Checks.", &check, Subject::Check));
                 known

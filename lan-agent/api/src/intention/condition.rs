@@ -104,7 +104,8 @@ pub fn is_about_path(header: &ValueMatch) -> bool {
 /// backslashes and encoded unreserved characters, and with characters encoded that URLs do not permit.
 pub fn normalize_path(target: &str) -> String {
     let path = target.split(['?', '#']).next().unwrap_or_default().replace('\\', "/");
-    let (mut decoded, mut rest) = (String::new(), path.as_bytes());
+    let mut decoded = String::new();
+    let mut rest = path.as_bytes();
     while let Some((first, after)) = rest.split_first() {
         let escaped = std::str::from_utf8(after.get(..2).unwrap_or_default()).ok();
         let escaped = escaped.and_then(|hex| u8::from_str_radix(hex, 16).ok());

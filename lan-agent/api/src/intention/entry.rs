@@ -99,7 +99,8 @@ pub(crate) fn complete(name: &str, entry: &mut Map<String, Value>) -> Result<(),
     let Some(Value::Array(given)) = entry.get_mut("Sources") else {
         return Err(FieldError::new("at least one source is required").in_field("Sources"));
     };
-    let (mut sources, mut names) = (Vec::new(), BTreeSet::new());
+    let mut sources = Vec::new();
+    let mut names = BTreeSet::new();
     for (at, source) in given.iter().enumerate() {
         let locate = |error: FieldError| error.in_item(at).in_field("Sources");
         let source = read_source(name, source).map_err(locate)?;

@@ -95,7 +95,8 @@ fn a_change_leaves_the_other_sources_and_keeps_the_id() {
     let deny = IntentionChange::Set { key: names("WEB"), body: r#"{"Action":"deny"}"#.into() };
     let changed = apply(two.as_ref(), deny).unwrap().unwrap();
     let found: Vec<_> = intentions(&changed).into_iter().map(|it| (it.id, it.action)).collect();
-    let (allow, deny) = (Some(IntentionAction::Allow), Some(IntentionAction::Deny));
+    let allow = Some(IntentionAction::Allow);
+    let deny = Some(IntentionAction::Deny);
     assert_eq!(found, [("2".into(), allow), ("1".into(), deny)]);
 }
 

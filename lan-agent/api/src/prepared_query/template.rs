@@ -113,7 +113,8 @@ impl TemplateVariables<'_> {
         let mut output = String::with_capacity(text.len());
         let mut rest = text;
         while let Some(at) = rest.find("${") {
-            let (before, after) = (&rest[..at], &rest[at + 2..]);
+            let before = &rest[..at];
+            let after = &rest[at + 2..];
             if let Some(before) = before.strip_suffix('$') {
                 self.push(&mut output, before)?;
                 self.push(&mut output, "${")?;

@@ -197,7 +197,9 @@ impl OpenSpan {
     fn report(&self) {
         let Self { trace: TraceId(trace), own, parent, began, subject, result } = self;
         let took_ns = u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        let (trace, id, sampled) = (trace.as_u128(), own.id, own.sampled);
+        let trace = trace.as_u128();
+        let id = own.id;
+        let sampled = own.sampled;
         let cancelled = result.is_none().then_some(true);
         let result = result.clone().unwrap_or_default();
         let error = result.error.as_deref();

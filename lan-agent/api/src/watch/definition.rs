@@ -130,7 +130,8 @@ fn read_filter(fields: &mut RecordFields<'_>, target: &WatchTarget) -> Result<St
 
 /// Parses the handler and its timeout.
 fn read_handler(fields: &mut RecordFields<'_>) -> Result<(WatchHandler, Duration), WatchError> {
-    let (kind, line): (String, String) = (fields.get("handlertype")?, fields.get("handler")?);
+    let kind: String = fields.get("handlertype")?;
+    let line: String = fields.get("handler")?;
     let args: Vec<String> = fields.get("args")?;
     let http = fields.object("httphandlerconfig")?;
     let handler = match kind.as_str() {
@@ -148,7 +149,8 @@ fn read_handler(fields: &mut RecordFields<'_>) -> Result<(WatchHandler, Duration
 }
 
 fn http_handler(mut fields: RecordFields<'_>) -> Result<(WatchHandler, Duration), WatchError> {
-    let (url, method) = (fields.text("path")?, fields.text("method")?);
+    let url = fields.text("path")?;
+    let method = fields.text("method")?;
     if url.is_empty() {
         return Err(WatchError::NoUrl);
     }

@@ -70,7 +70,8 @@ impl LogFile {
         let metadata = file.metadata()?;
         // Some file systems do not store the creation time.
         let created = metadata.created().or_else(|_| metadata.modified())?;
-        let (is_regular, len) = (metadata.is_file(), metadata.len());
+        let is_regular = metadata.is_file();
+        let len = metadata.len();
         Ok(Self { config, file, is_regular, len, created })
     }
 
@@ -167,7 +168,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("agent.log");
         fs::write(dir.path().join("agent-notes.log"), "").unwrap();
-        let (bytes_max, retention) = (Some(4), LogRetention::Latest(2));
+        let bytes_max = Some(4);
+        let retention = LogRetention::Latest(2);
         let mut file = LogFile::open(LogFileConfig {
             path: path.clone(),
             bytes_max,

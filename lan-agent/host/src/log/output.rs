@@ -239,7 +239,8 @@ mod tests {
     #[test]
     fn rotated_log_file_is_reopened() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, moved) = (dir.path().join("log"), dir.path().join("log.1"));
+        let path = dir.path().join("log");
+        let moved = dir.path().join("log.1");
         let config = LogFileConfig { path: path.clone(), ..Default::default() };
         let output = NonBlockingOutput::start(OutputTarget::file(config).unwrap()).unwrap();
         output.enqueue(b"one\n");

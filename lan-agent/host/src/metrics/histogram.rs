@@ -59,13 +59,15 @@ impl HistogramSeries {
             count += bucket.load(Ordering::Relaxed);
             *sum = count;
         }
-        let (sum, squares) = (real(&self.sum), real(&self.squares));
+        let sum = real(&self.sum);
+        let squares = real(&self.squares);
         if count == 0 {
             return HistogramSnapshot { cumulative, sum, ..HistogramSnapshot::default() };
         }
         let mean = sum / count as f64;
         let stddev = (squares / count as f64 - mean * mean).max(0.0).sqrt();
-        let (min, max) = (real(&self.min), real(&self.max));
+        let min = real(&self.min);
+        let max = real(&self.max);
         HistogramSnapshot { cumulative, sum, min, max, mean, stddev }
     }
 }

@@ -170,7 +170,8 @@ fn quantiles(
     let total = added[BOUNDS.len()];
     let count = total.min(QUANTILES_MAX);
     let step = total as f64 / count.max(1) as f64;
-    let (min, max) = (now.min, now.max);
+    let min = now.min;
+    let max = now.max;
     let values = (0..count).map(move |nth| {
         let rank = (nth as f64 + 0.5) * step;
         let bucket = added.iter().position(|sum| *sum as f64 >= rank).unwrap_or(BOUNDS.len());

@@ -38,7 +38,8 @@ impl Roots {
 impl Leaf {
     /// The value is `None` while the token may not represent the service. The agent checks that every second.
     pub fn watch(agent: &AgentApi, service: &str) -> Watched<Option<Self>> {
-        let (service, mut was_denied) = (service.to_owned(), false);
+        let service = service.to_owned();
+        let mut was_denied = false;
         Read::Leaf(service.clone()).watch(agent, move |response| {
             let Err(Refusal::Denied(reason)) = &response.body else {
                 was_denied = false;

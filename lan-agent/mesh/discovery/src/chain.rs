@@ -68,7 +68,8 @@ impl ChainQuery {
     }
 
     fn request(&self) -> ChainRequest {
-        let (service, dc) = (self.service.as_str().into(), self.dc.clone());
+        let service = self.service.as_str().into();
+        let dc = self.dc.clone();
         ChainRequest { service, dc, protocol: self.protocol, ..Default::default() }
     }
 
@@ -93,7 +94,8 @@ pub fn subset_names(split: &Split) -> SubsetNames {
     let mut names = SubsetNames::new(&split.target.service, split.target.gateway_subset());
     let targets = || [&split.target].into_iter().chain(&split.failover);
     for target in targets() {
-        let (service, dc) = (&target.service, &target.datacenter);
+        let service = &target.service;
+        let dc = &target.datacenter;
         names.add(service, dc.as_str(), target.gateway_subset());
         if targets().filter(|it| it.service == *service && it.datacenter == *dc).count() > 1 {
             let subset = Subset {

@@ -110,7 +110,8 @@ pub type Instances = Watched<Vec<Instance>>;
 
 impl InstanceQuery {
     pub fn new(subject: Subject, name: &str, scope: Scope) -> Self {
-        let (name, gateway_mode) = (name.to_owned(), GatewayMode::None);
+        let name = name.to_owned();
+        let gateway_mode = GatewayMode::None;
         Self { subject, name, scope, subset: None, is_standby: false, gateway_mode }
     }
 
@@ -126,7 +127,8 @@ impl InstanceQuery {
     }
 
     pub fn watch(&self, agent: &AgentApi) -> Instances {
-        let (query, subject) = (self.request(), self.subject);
+        let query = self.request();
+        let subject = self.subject;
         let health = match (subject, &self.scope) {
             // A prepared query only returns instances with critical checks that it ignores.
             (Subject::PreparedQuery, _) => Health::Listed,
@@ -155,7 +157,8 @@ impl InstanceQuery {
         let direct = Self { gateway_mode: GatewayMode::None, ..self.clone() };
         // A subset may be empty, or a gateway missing, although the service is in the mesh.
         let mut whole = Self { subset: None, ..direct.clone() }.watch(agent);
-        let (agent, plain_query) = (agent.clone(), Self { subject: Subject::Plain, ..direct });
+        let agent = agent.clone();
+        let plain_query = Self { subject: Subject::Plain, ..direct };
         Watched::computed(|publisher| async move {
             let mut plain = None;
             while mesh.latest().await.is_empty() && whole.latest().await.is_empty() {
@@ -176,7 +179,9 @@ impl InstanceQuery {
 
     /// Leaves out the instances of services whose intentions restrict a source, or are not known yet.
     fn watch_unrestricted(&self, agent: &AgentApi, source: &str) -> Instances {
-        let (mut all, agent, source) = (self.watch(agent), agent.clone(), source.to_owned());
+        let mut all = self.watch(agent);
+        let agent = agent.clone();
+        let source = source.to_owned();
         Watched::computed(|publisher| async move {
             let mut rules = BTreeMap::<String, Watched<Rules>>::new();
             loop {

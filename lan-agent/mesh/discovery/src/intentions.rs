@@ -52,8 +52,8 @@ impl Rules {
     /// Like [`Self::watch`], for the proxy of the destination. The query for its certificate notices a
     /// deleted token sooner than the one for intentions, which the agent answers from its cache.
     pub fn watch_own(agent: &AgentApi, destination: &str) -> Watched<Self> {
-        let (rules, locked_out) =
-            (Self::watch(agent, destination), Watched::fixed(Self::locked_out(destination)));
+        let rules = Self::watch(agent, destination);
+        let locked_out = Watched::fixed(Self::locked_out(destination));
         Leaf::watch(agent, destination)
             .switch(move |leaf| if leaf.is_some() { rules.clone() } else { locked_out.clone() })
     }

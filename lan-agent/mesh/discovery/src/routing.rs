@@ -83,7 +83,8 @@ impl SubsetNames {
 
 impl Endpoint {
     fn new(instance: &Instance, addr: &HostPort) -> Self {
-        let (service, dc) = (instance.service.clone(), instance.dc.clone());
+        let service = instance.service.clone();
+        let dc = instance.dc.clone();
         Self {
             addr: addr.clone(),
             service,

@@ -45,8 +45,8 @@ impl Subsets {
     /// Returns the lookups of a gateway for a service and its subsets, each with its label in server names.
     /// The source has chosen this datacenter, and only accepts its identities.
     pub fn lookups(&self, subject: Subject, service: &str) -> Vec<(String, InstanceQuery)> {
-        let (name, all) =
-            (service.to_lowercase(), InstanceQuery::new(subject, service, Scope::Local));
+        let name = service.to_lowercase();
+        let all = InstanceQuery::new(subject, service, Scope::Local);
         let whole = if self.split(&name).1.is_some() { WHOLE_SERVICE } else { "" };
         let part = |it: &Subset| {
             (it.name.clone(), InstanceQuery { subset: Some(it.clone()), ..all.clone() })

@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn failed_instances_are_only_selected_if_all_have_failed() {
-        let (earlier, later) = (Instant::now(), Instant::now() + Duration::from_secs(1));
+        let earlier = Instant::now();
+        let later = Instant::now() + Duration::from_secs(1);
         assert_eq!(counts([(9, Some(earlier)), (1, None)], 0), [0, 100]);
         assert_eq!(counts([(9, Some(later)), (1, Some(earlier))], 0), [0, 100]);
         assert_eq!(select::<usize>(&[], 0), None);

@@ -88,7 +88,8 @@ impl ChainUpstream {
         let Some((split, upstream)) = route.and_then(|route| targets.select(route, 0)) else {
             return;
         };
-        let (upstream, timeout) = (upstream.clone(), self.connect_timeout(split));
+        let upstream = upstream.clone();
+        let timeout = self.connect_timeout(split);
         drop(targets);
         upstream.upstream.serve(socket, client, timeout).await;
     }
@@ -122,7 +123,8 @@ impl Targets {
 async fn follow(source: Arc<Source>, plan: UpstreamPlan, publisher: Publisher<Targets>) {
     let mut chains = plan.chain.watch_or_plain(&source.context.agent, &source.dc, LOAD_TIMEOUT);
     let endpoints = {
-        let (source, allows_plain) = (source.clone(), plan.allows_plain);
+        let source = source.clone();
+        let allows_plain = plan.allows_plain;
         move |(query, routing): &TargetLookup| -> Watched<Endpoints> {
             let agent = &source.context.agent;
             let instances = if allows_plain {
@@ -153,7 +155,8 @@ async fn follow(source: Arc<Source>, plan: UpstreamPlan, publisher: Publisher<Ta
     let mut routed = BTreeMap::<TargetLookup, Arc<HttpUpstream>>::new();
     loop {
         let chain = chains.latest().await;
-        let (mut former, mut upstreams) = (std::mem::take(&mut routed), BTreeMap::new());
+        let mut former = std::mem::take(&mut routed);
+        let mut upstreams = BTreeMap::new();
         for split in chain.routes.iter().flat_map(|route| &route.splits) {
             let mode = plan.gateway_mode.or(split.target.mesh_gateway.mode).unwrap_or_default();
             let routing =

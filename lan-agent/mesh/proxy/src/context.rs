@@ -51,8 +51,10 @@ impl Context {
         seed: u64,
         stopping: CancellationToken,
     ) -> Self {
-        let (metrics, usage) = (ProxyMetrics::resolve(), Usage::default());
-        let (resolver, warnings) = (HostResolver::default(), Mutex::default());
+        let metrics = ProxyMetrics::resolve();
+        let usage = Usage::default();
+        let resolver = HostResolver::default();
+        let warnings = Mutex::default();
         Self {
             agent: AgentApi::new(agent.another()),
             connection: agent,

@@ -27,7 +27,8 @@ pub(crate) async fn copy(
     sent: &Counter,
     received: &Counter,
 ) -> io::Result<()> {
-    let (mut to_server, mut to_client) = (Direction::new(sent), Direction::new(received));
+    let mut to_server = Direction::new(sent);
+    let mut to_client = Direction::new(received);
     poll_fn(|cx| {
         let sending = to_server.poll(cx, &mut client, &mut server)?;
         let receiving = to_client.poll(cx, &mut server, &mut client)?;
@@ -136,7 +137,8 @@ mod tests {
 
     /// Returns the ends of a client and a server. Writes to the server need a flush, as with TLS.
     fn connected(capacity: usize) -> (DuplexStream, DuplexStream) {
-        let ((client, near), (far, server)) = (duplex(capacity), duplex(capacity));
+        let (client, near) = duplex(capacity);
+        let (far, server) = duplex(capacity);
         let counter = Counter::noop();
         tokio::spawn(async move { copy(near, BufWriter::new(far), &counter, &counter).await });
         (client, server)

@@ -21,9 +21,10 @@ use crate::context::{Context, DEFAULTS_TIMEOUT};
 pub(crate) type Credentials = Watched<MeshTls>;
 
 pub(crate) fn watch(context: &Arc<Context>, service: &str) -> Credentials {
-    let (mut roots, mut leaves) =
-        (Roots::watch(&context.agent), Leaf::watch(&context.agent, service));
-    let (expiry, service) = (context.metrics.leaf_expiry.with([service]), service.to_owned());
+    let mut roots = Roots::watch(&context.agent);
+    let mut leaves = Leaf::watch(&context.agent, service);
+    let expiry = context.metrics.leaf_expiry.with([service]);
+    let service = service.to_owned();
     let mut mesh = watch_mesh(&context.agent).or_after(DEFAULTS_TIMEOUT, MeshSettings::default());
     Watched::computed(|publisher| async move {
         loop {
@@ -34,7 +35,8 @@ pub(crate) fn watch(context: &Arc<Context>, service: &str) -> Credentials {
             };
             let settings = mesh.latest().await;
             let authorities = roots.latest().await.certificates.clone();
-            let (certificates, key) = (leaf.certificates.clone(), leaf.key.clone());
+            let certificates = leaf.certificates.clone();
+            let key = leaf.key.clone();
             let root_count = authorities.len();
             let bundle = PemBundle { certificates, key, authorities };
             match MeshTls::with_limits(

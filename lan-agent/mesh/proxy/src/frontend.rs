@@ -20,7 +20,8 @@ pub(crate) struct Frontend {
 
 impl Frontend {
     pub(crate) fn new(context: &Arc<Context>, ready: CancellationToken) -> Self {
-        let (public, local) = (Listeners::new(context.clone()), Listeners::new(context.clone()));
+        let public = Listeners::new(context.clone());
+        let local = Listeners::new(context.clone());
         Self { public, local, registrar: Registrar::start(&context.connection), ready }
     }
 

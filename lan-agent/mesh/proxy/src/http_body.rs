@@ -175,7 +175,8 @@ mod tests {
             })))
         });
         let timer = StreamTimer::new(idle, total.map(Duration::from_secs), AccessRecord::default());
-        let (request, response) = (timer.request(request), timer.response(response, ()));
+        let request = timer.request(request);
+        let response = timer.response(response, ());
         tokio::try_join!(request.collect(), response.collect()).is_ok()
     }
 

@@ -102,7 +102,8 @@ impl HttpUpstream {
         let (head, body) = request.into_parts();
         let spare_head =
             (body.is_end_stream() && head.method.is_idempotent()).then(|| head.clone());
-        let (version, mut sends) = (head.version, 0);
+        let version = head.version;
+        let mut sends = 0;
         let mut request = Request::from_parts(head, body);
         loop {
             sends += 1;

@@ -105,7 +105,8 @@ where
     let confirmation = std::mem::take(&mut socket.confirmation);
     let service = service_fn(|request| {
         confirmation.confirm();
-        let (record, active) = (context.access_log.begin(client), activity.begin());
+        let record = context.access_log.begin(client);
+        let active = activity.begin();
         describe(&record, &request);
         let forwarding = forward(request, record.clone());
         async move {
@@ -191,7 +192,8 @@ impl<P: HttpPort> Session<P> {
                 self.respond(response, lease, timer, upgrade.map(|(_, client)| client))
             }
             Err(error) => {
-                let (context, service) = (self.port.context(), &upstream.plan.chain.service);
+                let context = self.port.context();
+                let service = &upstream.plan.chain.service;
                 if upstream.was_ever_filled() || !P::IS_INGRESS {
                     context.record_failure(service, self.client, &error);
                 } else {

@@ -29,7 +29,8 @@ struct TlsPort {
 /// Puts TLS in front of a handler if its listener asks for that.
 pub(crate) fn secure(source: &Source, listener: &IngressListener, inner: Handler) -> Handler {
     let Some(settings) = listener.tls.clone() else { return inner };
-    let (context, protocols) = (source.context.clone(), listener.served.protocols());
+    let context = source.context.clone();
+    let protocols = listener.served.protocols();
     let mut leaves = Leaf::watch(&context.agent, &source.reporter.service);
     let tls = Watched::computed(|publisher| async move {
         loop {

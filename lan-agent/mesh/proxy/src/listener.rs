@@ -81,7 +81,8 @@ impl Listeners {
                 bound => bound.ok(),
             };
             let (handler, handlers) = watch::channel(handler);
-            let (context, connections) = (self.context.clone(), self.connections.clone());
+            let context = self.context.clone();
+            let connections = self.connections.clone();
             let task = tokio::spawn(Acceptor { context, addr, handlers, connections }.run(bound));
             open.insert(addr, Listener { handler, _task: AbortOnDropHandle::new(task) });
         }
@@ -161,7 +162,8 @@ impl Acceptor {
         client: IpAddr,
         confirmation: Confirmation,
     ) -> impl Future<Output = ()> + use<> {
-        let (context, mut socket) = (self.context.clone(), Socket::new(tcp));
+        let context = self.context.clone();
+        let mut socket = Socket::new(tcp);
         socket.record = context.access_log.begin(client);
         socket.confirmation = confirmation;
         let activity = socket.activity();

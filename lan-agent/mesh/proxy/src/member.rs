@@ -117,7 +117,8 @@ impl Member {
     pub(crate) fn record_failure(&self, error: &ConnectionError) {
         *self.failed_at.lock() = Some(Instant::now());
         self.count_failed_attempt();
-        let (Endpoint { service, dc, addr, .. }, reason) = (&self.endpoint, error.reason());
+        let Endpoint { service, dc, addr, .. } = &self.endpoint;
+        let reason = error.reason();
         self.context.metrics.failed_attempts.with([service, reason]).increment(1);
         if self.context.should_warn(&format!("{service} {addr} {reason}")) {
             warn!(service, dc, %addr, %error, "could not connect to an instance");

@@ -30,7 +30,7 @@ use discovery::{
 };
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::member_table::{MemberTable, WeightedMembers};
 use crate::{
@@ -116,11 +116,14 @@ impl Pool {
     where
         F: Future<Output = Result<T, ConnectionError>>,
     {
-        let (deadline, standby_at) = (Instant::now() + timeout, Instant::now() + STANDBY_DELAY);
+        let deadline = Instant::now() + timeout;
+        let standby_at = Instant::now() + STANDBY_DELAY;
         timeout_at(deadline, self.members.get()).await.map_err(|_| ConnectionError::NotLoaded)?;
-        let (mut running, mut tried) = (FuturesUnordered::new(), Vec::<Arc<Member>>::new());
+        let mut running = FuturesUnordered::new();
+        let mut tried = Vec::<Arc<Member>>::new();
         let mut last_error = ConnectionError::NoInstance;
-        let (mut attempts, mut repeated) = (0, 1);
+        let mut attempts = 0;
+        let mut repeated = 1;
         let mut standby = None;
         loop {
             let mut next = self.members.current().and_then(|it| self.select(&it.weighted, &tried));
@@ -142,12 +145,7 @@ impl Pool {
                 return Err(last_error);
             }
             let delayed = deadline.min(Instant::now() + ATTEMPT_DELAY);
-            let finished = tokio::select! {
-                biased;
-                finished = running.next() => finished,
-                () = sleep_until(delayed) => None,
-            };
-            match finished {
+            match timeout_at(delayed, running.next()).await.unwrap_or(None) {
                 Some((Ok(connection), member)) => {
                     member.record_success();
                     return Ok((connection, member));

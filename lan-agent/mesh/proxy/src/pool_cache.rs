@@ -33,7 +33,8 @@ impl<K: Ord + Clone, V: CachedPool> PoolCache<K, V> {
 
     /// Returns `None` if there are too many pools.
     pub(crate) fn get(&self, key: &K, create: impl FnOnce() -> Arc<V>) -> Option<Arc<V>> {
-        let (mut pools, now) = (self.0.lock(), Instant::now());
+        let mut pools = self.0.lock();
+        let now = Instant::now();
         if let Some((value, used_at)) = pools.get_mut(key) {
             *used_at = now;
             return Some(value.clone());

@@ -91,8 +91,10 @@ impl Socket {
     }
 
     fn of(stream: Either<TcpStream, Box<dyn IoStream>>) -> Self {
-        let (activity, record) = (Activity::default(), AccessRecord::default());
-        let (confirmation, buffer) = (Confirmation::default(), Vec::new());
+        let activity = Activity::default();
+        let record = AccessRecord::default();
+        let confirmation = Confirmation::default();
+        let buffer = Vec::new();
         Self { stream, record, confirmation, buffer, consumed: 0, reads_ahead: false, activity }
     }
 
@@ -240,7 +242,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn traffic_restarts_the_idle_timeout() {
-        let (activity, start) = (Activity::default(), Instant::now());
+        let activity = Activity::default();
+        let start = Instant::now();
         let traffic = async {
             sleep(Duration::from_secs(55)).await;
             let _ = activity.record(&Confirmation::default(), Poll::Ready(()));

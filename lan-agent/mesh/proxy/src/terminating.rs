@@ -74,8 +74,10 @@ pub(crate) async fn run(
     let bind = config.bind.unwrap_or(own_or_any(config.addr));
     let mut linked = BTreeMap::<(Link, InstanceQuery), Arc<Inbound>>::new();
     loop {
-        let (wanted, known) = (links.latest().await, subsets.latest().await);
-        let (mut former, mut services) = (std::mem::take(&mut linked), BTreeMap::new());
+        let wanted = links.latest().await;
+        let known = subsets.latest().await;
+        let mut former = std::mem::take(&mut linked);
+        let mut services = BTreeMap::new();
         for link in wanted.iter() {
             for (label, query) in known.lookups(Subject::Plain, &link.service) {
                 let key = (link.clone(), query);

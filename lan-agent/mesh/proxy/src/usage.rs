@@ -152,7 +152,8 @@ impl Usage {
             let reports = self.take_reports(last.elapsed());
             last = Instant::now();
             for report in reports {
-                let (path, body) = ("/v1/federation/mesh/usage", json!(report).to_string().into());
+                let path = "/v1/federation/mesh/usage";
+                let body = json!(report).to_string().into();
                 let request = ApiRequest { method: Method::PUT, path, query: &[], body };
                 let response = agent.send(request, REPORT_INTERVAL).await;
                 if let Err(error) = response.and_then(|response| response.ok()) {
@@ -205,7 +206,8 @@ mod tests {
 
     #[test]
     fn a_report_has_open_connections_and_the_rate_of_its_period() {
-        let (usage, metrics) = (Usage::default(), ProxyMetrics::resolve());
+        let usage = Usage::default();
+        let metrics = ProxyMetrics::resolve();
         let reporter = Reporter { proxy: "p".to_owned(), service: "web".to_owned() };
         let inbound = usage.meter(&metrics, &Flow::Inbound(reporter.clone()), "web", "dc1");
         let db = usage.meter(&metrics, &Flow::Outbound(reporter), "db", "dc2");

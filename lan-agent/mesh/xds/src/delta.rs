@@ -128,7 +128,8 @@ impl DeltaStream {
             let sent = self.kinds.get(&kind).into_iter().flat_map(|it| it.sent.keys());
             Vec::from_iter(sent.filter(is_inbound).cloned())
         };
-        let (mut empty, removed) = (Snapshot::default(), inbound(Listener));
+        let mut empty = Snapshot::default();
+        let removed = inbound(Listener);
         for name in inbound(Routes) {
             empty.add(
                 &name,

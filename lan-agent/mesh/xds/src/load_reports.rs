@@ -71,7 +71,8 @@ pub(crate) async fn serve(
 
 /// Returns the inbound traffic, and that of the upstreams.
 fn usage(clusters: &[ClusterStats]) -> (Traffic, Vec<(Datacenter, Text, Traffic)>) {
-    let (mut inbound, mut upstreams) = (Traffic::default(), BTreeMap::<_, Traffic>::new());
+    let mut inbound = Traffic::default();
+    let mut upstreams = BTreeMap::<_, Traffic>::new();
     for ClusterStats { cluster_name, upstream_locality_stats, load_report_interval } in clusters {
         let interval =
             load_report_interval.as_ref().map(|it| it.seconds as f64 + f64::from(it.nanos) / 1e9);
@@ -87,7 +88,8 @@ fn usage(clusters: &[ClusterStats]) -> (Traffic, Vec<(Datacenter, Text, Traffic)
                 _ => upstreams.entry((&locality.zone, &locality.region)).or_default(),
             };
             // An error may belong to a request that was issued before this period.
-            let (issued, errors) = (stats.total_issued_requests, stats.total_error_requests);
+            let issued = stats.total_issued_requests;
+            let errors = stats.total_error_requests;
             *sum = sum.plus(Traffic {
                 open_connections: stats.total_requests_in_progress,
                 per_minute: (issued as f64 / seconds * 60.0).round() as u64,

@@ -127,7 +127,8 @@ async fn accept(proxies: &Arc<Proxies>, slots: &ConnectionSlots, listener: &Http
             }
             continue;
         };
-        let (proxies, confirmation) = (proxies.clone(), slot.confirmation());
+        let proxies = proxies.clone();
+        let confirmation = slot.confirmation();
         connections.spawn(slot.run(async move {
             if let Err(error) = serve_connection(&proxies, incoming, confirmation).await {
                 debug!(%peer, error = format!("{error:#}"), "gRPC connection ended");
@@ -158,7 +159,8 @@ async fn serve_connection(
     let activity = ConnectionActivity::new();
     let service = service_fn(|request| {
         confirmation.confirm();
-        let (proxies, active) = (proxies.clone(), activity.begin());
+        let proxies = proxies.clone();
+        let active = activity.begin();
         async move { Ok::<_, Infallible>(active.until_end_of(route(proxies, request).await)) }
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
@@ -203,8 +205,8 @@ where
         let token = request.metadata().get("x-consul-token").and_then(|token| token.to_str().ok());
         let token = Secret::new(token.unwrap_or_default());
         let (sender, mut receiver) = mpsc::channel(1);
-        let (serving, proxies) =
-            (serve(proxies.clone(), token, request.into_inner(), sender.clone()), proxies.clone());
+        let serving = serve(proxies.clone(), token, request.into_inner(), sender.clone());
+        let proxies = proxies.clone();
         let task = AbortOnDropHandle::new(tokio::spawn(async move {
             let Err(status) = serving.await else { return };
             if [Code::NotFound, Code::PermissionDenied, Code::FailedPrecondition]

@@ -67,7 +67,8 @@ impl Snapshot {
         let Some(kind) = ResourceKind::from_type_url(M::TYPE_URL) else {
             unreachable!("only resources are added, not {}", M::TYPE_URL)
         };
-        let (content, mut hasher) = (Bytes::from(message.encode_to_vec()), DefaultHasher::new());
+        let content = Bytes::from(message.encode_to_vec());
+        let mut hasher = DefaultHasher::new();
         content.hash(&mut hasher);
         let resource =
             Resource { version: format!("{:016x}", hasher.finish()), content, is_provisional };

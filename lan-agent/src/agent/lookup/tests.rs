@@ -288,7 +288,8 @@ async fn concurrent_cached_lookups_are_one_query() {
         let before = rig.servers.calls();
         let mut clients = JoinSet::new();
         for _ in 0..1000 {
-            let (agent, request) = (rig.fixture.agent.clone(), request.clone());
+            let agent = rig.fixture.agent.clone();
+            let request = request.clone();
             clients.spawn(async move { agent.look_up(request).await.unwrap().answer.body });
         }
         rig.wait_calls(before + 1).await;
@@ -366,7 +367,8 @@ async fn stale_lookups_do_not_deadlock_with_changes_of_the_status() {
     rig.servers.answer(5, "[1]");
     rig.get(stale("web")).await;
     rig.servers.disconnect();
-    let (servers, stop) = (rig.servers.clone(), Arc::new(AtomicBool::new(false)));
+    let servers = rig.servers.clone();
+    let stop = Arc::new(AtomicBool::new(false));
     let stopped = stop.clone();
     let changes = std::thread::spawn(move || {
         while !stopped.load(Ordering::Relaxed) {

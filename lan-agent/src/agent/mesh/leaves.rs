@@ -136,7 +136,8 @@ impl Agent {
         timeout: Duration,
     ) -> Result<Leaf, RpcError> {
         let send = || {
-            let (agent, key) = (self.clone(), key.clone());
+            let agent = self.clone();
+            let key = key.clone();
             async move {
                 let signed = agent.request_leaf(&key).await;
                 agent.store_leaf(key, signed)
@@ -151,7 +152,8 @@ impl Agent {
         (service, token): &LeafKey,
     ) -> Result<(LeafGrant, MeshKey), RpcError> {
         let key = MeshKey::generate().map_err(failed)?;
-        let (dc, public_key) = (self.config.me.dc.clone(), key.public_der.clone().into());
+        let dc = self.config.me.dc.clone();
+        let public_key = key.public_der.clone().into();
         let operation =
             Operation::SignLeaf(LeafRequest { service: service.clone(), dc, public_key });
         let request = self.request(operation, token.clone(), None);
@@ -164,7 +166,8 @@ impl Agent {
         key: LeafKey,
         signed: Result<(LeafGrant, MeshKey), RpcError>,
     ) -> Result<Leaf, RpcError> {
-        let (service, now) = (key.0.clone(), wall_clock_ms());
+        let service = key.0.clone();
+        let now = wall_clock_ms();
         let is_ingress = self.local.read(|state| {
             state
                 .services()

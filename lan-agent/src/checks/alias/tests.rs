@@ -27,7 +27,8 @@ fn alias(node: &str, service: &str) -> Probe {
 }
 
 fn check(id: &str, service_id: &str, status: CheckStatus) -> HealthCheck {
-    let (id, service_id): (Text, Text) = (id.into(), service_id.into());
+    let id: Text = id.into();
+    let service_id: Text = service_id.into();
     HealthCheck {
         name: id.clone(),
         id,

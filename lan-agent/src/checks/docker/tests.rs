@@ -65,7 +65,8 @@ impl FakeDocker {
             let mut connections = JoinSet::new();
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                let (behaviour, sender) = (shared.clone(), sender.clone());
+                let behaviour = shared.clone();
+                let sender = sender.clone();
                 connections.spawn(async move {
                     // A check that timed out closes the connection.
                     let _ = serve_request(stream, &behaviour, &sender).await;

@@ -104,7 +104,8 @@ async fn only_serving_is_passing() {
 
 #[tokio::test]
 async fn tls_is_used_when_configured() {
-    let (trusted, other) = (TestAuthority::new(), TestAuthority::new());
+    let trusted = TestAuthority::new();
+    let other = TestAuthority::new();
     let server = server(Some(&trusted)).await;
     let find = |credentials, tls| {
         let target = format!("localhost:{}", server.port()).into();

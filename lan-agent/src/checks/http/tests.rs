@@ -281,7 +281,8 @@ fn versions(request: &[ReceivedRequest]) -> Vec<Version> {
 
 #[tokio::test]
 async fn tls_certificate_must_be_valid() {
-    let (trusted, other) = (TestAuthority::new(), TestAuthority::new());
+    let trusted = TestAuthority::new();
+    let other = TestAuthority::new();
     let acceptor = trusted.acceptor(ClientAuthMode::Disabled);
     let web = WebServer::start(Some(acceptor), |_| reply(200, "private")).await;
     let by_name = format!("https://localhost:{}/x", web.server.port());

@@ -107,7 +107,8 @@ pub(crate) fn without_password(url: &str) -> Cow<'_, str> {
     let password = authority.rsplit_once('@').and_then(|(user, _)| user.split_once(':'));
     match password {
         Some((user, password)) => {
-            let (before, after) = (start + user.len() + 1, start + user.len() + 1 + password.len());
+            let before = start + user.len() + 1;
+            let after = start + user.len() + 1 + password.len();
             format!("{}xxxxx{}", &url[..before], &url[after..]).into()
         }
         None => url.into(),

@@ -52,7 +52,8 @@ async fn answering(status: u16) -> WebServer {
 
 #[tokio::test]
 async fn check_that_works_directly_does_not_ask_the_proxy() {
-    let (web, proxy) = (answering(200).await, answering(403).await);
+    let web = answering(200).await;
+    let proxy = answering(403).await;
     let url = format!("http://near.test:{}/", web.server.port());
     assert_eq!(run(http(&url), proxy.server.address()).await.health, CheckStatus::Passing);
     assert!(proxy.requests().is_empty());

@@ -76,7 +76,8 @@ where
         let mut connections = JoinSet::new();
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            let (acceptor, handle) = (acceptor.clone(), handle.clone());
+            let acceptor = acceptor.clone();
+            let handle = handle.clone();
             connections.spawn(async move {
                 match acceptor {
                     None => handle(Box::new(stream)).await,
@@ -122,11 +123,14 @@ impl WebServer {
         answer: impl Fn(&ReceivedRequest) -> Response<Full<Bytes>> + Send + Sync + 'static,
     ) -> Self {
         let received: Arc<Mutex<Vec<ReceivedRequest>>> = Arc::default();
-        let (recorded, answer) = (received.clone(), Arc::new(answer));
+        let recorded = received.clone();
+        let answer = Arc::new(answer);
         let server = serve(acceptor, move |stream| {
-            let (recorded, answer) = (recorded.clone(), answer.clone());
+            let recorded = recorded.clone();
+            let answer = answer.clone();
             let service = service_fn(move |request: Request<Incoming>| {
-                let (recorded, answer) = (recorded.clone(), answer.clone());
+                let recorded = recorded.clone();
+                let answer = answer.clone();
                 async move {
                     let (head, body) = request.into_parts();
                     let body = body.collect().await.unwrap().to_bytes();

@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn answer_is_cached_for_the_shortest_ttl() {
-        let (mut cache, now) = (RecursorCache::default(), Instant::now());
+        let mut cache = RecursorCache::default();
+        let now = Instant::now();
         cache.put(&query("a.example."), &found(&[9, 5]), now);
         let left = cache.get(&query("A.Example."), after(now, 4)).unwrap();
         assert_eq!(left.answers.iter().map(|record| record.ttl).collect::<Vec<_>>(), [5, 1]);
@@ -140,7 +141,8 @@ mod tests {
 
     #[test]
     fn negative_answer_is_cached_for_the_soa_minimum() {
-        let (mut cache, now) = (RecursorCache::default(), Instant::now());
+        let mut cache = RecursorCache::default();
+        let now = Instant::now();
         let soa = SOA::new(Name::root(), Name::root(), 1, 2, 3, 4, 6);
         let none = DnsReply {
             authorities: vec![Record::from_rdata(Name::root(), 60, RData::SOA(soa))],
@@ -156,7 +158,8 @@ mod tests {
 
     #[test]
     fn oldest_answer_is_evicted_and_large_ones_are_not_cached() {
-        let (mut cache, now) = (RecursorCache::default(), Instant::now());
+        let mut cache = RecursorCache::default();
+        let now = Instant::now();
         for number in 0..ANSWERS_MAX + 10 {
             cache.put(&query(&format!("n{number}.example.")), &found(&[60]), now);
         }
@@ -172,7 +175,8 @@ mod tests {
 
     #[test]
     fn answers_are_cached_for_at_most_an_hour() {
-        let (mut cache, now) = (RecursorCache::default(), Instant::now());
+        let mut cache = RecursorCache::default();
+        let now = Instant::now();
         cache.put(&query("a.example."), &found(&[u32::MAX]), now);
         assert!(cache.get(&query("a.example."), after(now, 3599)).is_some());
         assert!(cache.get(&query("a.example."), after(now, 3600)).is_none());

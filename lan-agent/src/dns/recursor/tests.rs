@@ -154,7 +154,8 @@ async fn reply(
     recursors: &Recursors,
     transport: Transport,
 ) -> Option<DnsReply> {
-    let (question, random) = (question("www.example.com."), SmallRng::seed_from_u64(7));
+    let question = question("www.example.com.");
+    let random = SmallRng::seed_from_u64(7);
     recursor.resolve(&question, transport, recursors, random).await
 }
 
@@ -173,7 +174,8 @@ fn found(address: &str) -> Option<(ResponseCode, Vec<String>)> {
 
 #[tokio::test]
 async fn answer_is_cached() {
-    let (server, recursor) = (server(RecursorBehaviour::Answer(5)).await, recursor());
+    let server = server(RecursorBehaviour::Answer(5)).await;
+    let recursor = recursor();
     for _ in 0..3 {
         assert_eq!(resolve(&recursor, &recursors(&[&server])).await, found("10.0.0.5"));
     }
@@ -182,8 +184,8 @@ async fn answer_is_cached() {
 
 #[tokio::test]
 async fn next_recursor_is_tried_after_timeout_or_error() {
-    let (silent, failing) =
-        (server(RecursorBehaviour::Ignore).await, server(RecursorBehaviour::Fail).await);
+    let silent = server(RecursorBehaviour::Ignore).await;
+    let failing = server(RecursorBehaviour::Fail).await;
     let good = server(RecursorBehaviour::Answer(5)).await;
     let all = recursors(&[&silent, &failing, &good]);
     assert_eq!(resolve(&recursor(), &all).await, found("10.0.0.5"));
@@ -208,7 +210,8 @@ async fn truncated_answer_is_retried_over_tcp() {
 #[tokio::test]
 async fn truncated_answer_is_returned_if_the_recursor_has_no_tcp() {
     let server = server(RecursorBehaviour::TruncateWithoutTcp).await;
-    let (recursor, recursors) = (recursor(), recursors(&[&server]));
+    let recursor = recursor();
+    let recursors = recursors(&[&server]);
     for _ in 0..3 {
         let found = reply(&recursor, &recursors, Transport::Udp).await.unwrap();
         assert!(found.truncated && found.answers.len() == 1);
@@ -227,7 +230,8 @@ async fn recursor_without_edns_is_asked_again_without_it() {
 #[tokio::test]
 async fn dnssec_flags_of_the_client_reach_the_recursor() {
     let server = server(RecursorBehaviour::EchoDnssec).await;
-    let (recursor, recursors) = (recursor(), recursors(&[&server]));
+    let recursor = recursor();
+    let recursors = recursors(&[&server]);
     let mut question = question("www.example.com.");
     for expected in [false, true] {
         let random = SmallRng::seed_from_u64(7);
@@ -255,10 +259,12 @@ async fn random_strategy_uses_all_recursors() {
 async fn unresponsive_recursors_use_a_limited_number_of_sockets() {
     let silent = server(RecursorBehaviour::Ignore).await;
     let settings = Recursors { timeout: SOCKET_WAIT_MAX * 4, ..recursors(&[&silent]) };
-    let (recursor, began) = (recursor(), Instant::now());
+    let recursor = recursor();
+    let began = Instant::now();
     let resolve = |number: usize| {
         let question = question(&format!("x{number}.example.com."));
-        let (recursor, settings) = (&recursor, &settings);
+        let recursor = &recursor;
+        let settings = &settings;
         async move {
             let random = SmallRng::seed_from_u64(7);
             let found = recursor.resolve(&question, Transport::Udp, settings, random).await;

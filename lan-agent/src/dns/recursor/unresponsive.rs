@@ -58,7 +58,8 @@ mod tests {
     #[test]
     fn unresponsive_recursor_is_tried_last_until_it_answers() {
         let [a, b] = [1, 2].map(|last| SocketAddr::from(([10, 0, 0, last], 53)));
-        let (mut unresponsive, now) = (UnresponsiveRecursors::default(), Instant::now());
+        let mut unresponsive = UnresponsiveRecursors::default();
+        let now = Instant::now();
         let first = |unresponsive: &mut UnresponsiveRecursors, now| {
             let mut servers = [a, b];
             unresponsive.sort_last(&mut servers, now);
@@ -77,7 +78,8 @@ mod tests {
 
     #[test]
     fn only_consecutive_timeouts_count() {
-        let (a, now) = (SocketAddr::from(([10, 0, 0, 1], 53)), Instant::now());
+        let a = SocketAddr::from(([10, 0, 0, 1], 53));
+        let now = Instant::now();
         let mut unresponsive = UnresponsiveRecursors::default();
         for number in 0..10 * TIMEOUTS_MAX {
             unresponsive.record(a, number % TIMEOUTS_MAX == 0, now);

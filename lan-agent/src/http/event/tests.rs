@@ -61,7 +61,8 @@ impl EventFixture {
     }
 
     fn list(&self, query: &str) -> JoinHandle<(String, Vec<Value>)> {
-        let (client, path) = (self.client.clone(), format!("/v1/event/list{query}"));
+        let client = self.client.clone();
+        let path = format!("/v1/event/list{query}");
         tokio::spawn(async move {
             let response = client.get(&path).await;
             let events: Vec<Value> = serde_json::from_str(&response.body).unwrap();

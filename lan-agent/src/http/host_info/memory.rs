@@ -42,7 +42,8 @@ const FIELDS: [(&str, &str); 29] = [
 
 pub(super) fn describe(meminfo: &str) -> Value {
     let bytes = |name: &str| bytes(meminfo, name);
-    let (total, free) = (bytes("MemTotal"), bytes("MemFree"));
+    let total = bytes("MemTotal");
+    let free = bytes("MemFree");
     let cached = bytes("Cached").saturating_add(bytes("SReclaimable"));
     let idle = free.saturating_add(bytes("Buffers")).saturating_add(cached);
     let used = total.saturating_sub(idle);

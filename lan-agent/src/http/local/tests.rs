@@ -176,7 +176,8 @@ async fn host_metrics_and_version_answer() {
 #[tokio::test]
 async fn metrics_format_depends_on_the_accept_header() {
     let rig = HttpFixture::start(client());
-    let (prometheus, json) = ("text/plain; version=0.0.4; charset=utf-8", "application/json");
+    let prometheus = "text/plain; version=0.0.4; charset=utf-8";
+    let json = "application/json";
     for (accepted, format) in [
         ("application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5", prometheus),
         ("text/plain;version=0.0.4;q=1,*/*;q=0.1", prometheus),

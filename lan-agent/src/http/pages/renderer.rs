@@ -206,7 +206,8 @@ mod tests {
 
     /// Responds to requests with these keys at the same time. Returns the number of renderings.
     async fn count(keys: &[Option<PageKey>]) -> usize {
-        let (renderer, count) = (PageRenderer::default(), Arc::new(AtomicUsize::new(0)));
+        let renderer = PageRenderer::default();
+        let count = Arc::new(AtomicUsize::new(0));
         let server = thread::current().id();
         let responses = keys.iter().map(|key| {
             let count = count.clone();

@@ -130,7 +130,8 @@ mod tests {
         }
         let mut fields = Vec::new();
         while !bytes.is_empty() {
-            let (tag, value) = (varint(&mut bytes), varint(&mut bytes));
+            let tag = varint(&mut bytes);
+            let value = varint(&mut bytes);
             let (content, rest) = bytes.split_at(if tag & 7 == 2 { value as usize } else { 0 });
             fields.push((tag >> 3, value, content));
             bytes = rest;

@@ -144,7 +144,9 @@ async fn requests_are_mapped_to_operations() {
     let fixture = fixture();
     let read = |select| Operation::Read(RecordRead::SessionRead(select));
     let lock = |verb, session: &str, flags| {
-        let (key, session, value) = ("a".to_owned(), session.into(), "v".into());
+        let key = "a".to_owned();
+        let session = session.into();
+        let value = "v".into();
         Operation::Write(RecordWrite::KvLock(KvLock { verb, key, session, value, flags }))
     };
     for (method, path, operation) in [

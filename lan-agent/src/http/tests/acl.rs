@@ -94,7 +94,8 @@ async fn agent_endpoints_require_their_permissions() {
 
 #[tokio::test]
 async fn services_and_checks_of_others_cannot_be_replaced() {
-    let (web, db) = (exact("web"), exact("db"));
+    let web = exact("web");
+    let db = exact("db");
     let client = client().with_token("web", (Resource::Service, web, Rule::Write));
     let rig = start(client.with_token("db", (Resource::Service, db, Rule::Write)));
     let register = async |token: &str, body: &str| {
@@ -233,7 +234,8 @@ async fn acl_endpoints_are_mapped_to_operations() {
 
 #[tokio::test]
 async fn unknown_tokens_and_policies_are_denied() {
-    let (outcome, meta) = (AnswerOutcome::Absent, AnswerMeta::default());
+    let outcome = AnswerOutcome::Absent;
+    let meta = AnswerMeta::default();
     let rig = start(FakeRpcClient::answering(Ok(Answer { outcome, meta, body: "".into() })));
     for (method, path, status, text) in [
         ("GET", "token/a", 403, "Requested token does not exist: ACL not found"),

@@ -77,7 +77,8 @@ async fn deletion_returns_success_only_with_cas() {
         let path = format!("/v1/config/service-defaults/web{path}");
         let got = rig.client.send("DELETE", &path, &[], "").await;
         assert_eq!((got.status, got.body.as_str()), (200, body));
-        let (kind, name) = ("service-defaults".into(), "web".into());
+        let kind = "service-defaults".into();
+        let name = "web".into();
         assert_eq!(
             rig.fake.last_request().operation,
             Operation::Write(RecordWrite::ConfigDelete { kind, name, cas })

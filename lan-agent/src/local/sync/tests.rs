@@ -232,7 +232,8 @@ fn leader_managed_records_are_not_changed() {
 }
 
 fn tokens(agent: &str, default: &str) -> TokenValues {
-    let (agent, default) = (Secret::new(agent), Secret::new(default));
+    let agent = Secret::new(agent);
+    let default = Secret::new(default);
     TokenValues { agent, default, ..TokenValues::default() }
 }
 

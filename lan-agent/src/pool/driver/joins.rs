@@ -227,7 +227,8 @@ impl LanPoolDriver {
 
 /// Resolves several names. Returns the addresses, and an error text for each name that failed.
 pub(super) async fn resolve_all(names: &[String]) -> (Vec<SocketAddr>, Vec<String>) {
-    let (mut found, mut failures) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut failures = Vec::new();
     for name in names {
         match resolve(name, LAN_PORT).await {
             Ok(addrs) => found.extend(addrs),

@@ -187,11 +187,13 @@ mod tests {
 
     #[test]
     fn keys_of_the_servers_replace_those_that_do_not_work() {
-        let (old, new) = (keys(5, &["a", "b"]), keys(9, &["b"]));
+        let old = keys(5, &["a", "b"]);
+        let new = keys(9, &["b"]);
         assert_eq!(selected(&old, &new, Reached), [new.clone(), new.clone()]);
         assert_eq!(selected(&old, &new, Unreached), [new.clone(), new.clone()]);
         assert_eq!(selected(&new, &old, Unreached), [new.clone(), old.clone()]);
-        let (outdated, current) = (keys(0, &["a"]), keys(0, &["b"]));
+        let outdated = keys(0, &["a"]);
+        let current = keys(0, &["b"]);
         assert_eq!(selected(&outdated, &current, Unreached), [current.clone(), current.clone()]);
         let other_history = keys(9, &["c"]);
         assert_eq!(selected(&new, &other_history, Unreached)[0], other_history);
@@ -210,7 +212,8 @@ mod tests {
 
     #[test]
     fn servers_that_report_no_keys_disable_no_encryption() {
-        let (current, unknown) = (keys(9, &["b"]), keys(0, &[]));
+        let current = keys(9, &["b"]);
+        let unknown = keys(0, &[]);
         assert_eq!(selected(&current, &unknown, Reached)[1], keys(0, &["b"]));
         let setting = keys(0, &["setting"]);
         assert_eq!(selected(&current, &unknown, Unreached), [current, setting.clone()]);
@@ -219,7 +222,8 @@ mod tests {
 
     #[test]
     fn server_that_was_only_behind_changes_nothing() {
-        let (earlier, current) = (keys(5, &["a"]), keys(7, &["b"]));
+        let earlier = keys(5, &["a"]);
+        let current = keys(7, &["b"]);
         let mut selection = KeySelection::new(current.clone(), None);
         let start = Instant::now();
         let mut consider = |reported, after| selection.consider(reported, Unreached, start + after);

@@ -126,7 +126,8 @@ async fn names_are_unique_in_all_segments() {
     let net = TestLan::default();
     let [one, .., beta] = start(&net).await;
     let mut config = config(6);
-    let (name, role) = ("N5".parse().unwrap(), NodeRole::Client);
+    let name = "N5".parse().unwrap();
+    let role = NodeRole::Client;
     config.me = MemberProfile { name, role, link: None, ..config.me };
     config.join = vec!["10.0.0.2".to_owned()];
     let second = net.start_in(config, Vec::new(), true);

@@ -68,7 +68,8 @@ impl LinkRpcClientInner {
         }
         let mut disconnected = pin!(self.wait_disconnected());
         let mut attempts = RequestAttempts::new(request);
-        let (mut calls, start) = (Vec::new(), Instant::now());
+        let mut calls = Vec::new();
+        let start = Instant::now();
         let mut next = self.first_server(request, &mut attempts);
         loop {
             let unresponsive = self.wait_unresponsive(request, next.as_ref());

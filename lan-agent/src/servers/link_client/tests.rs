@@ -120,7 +120,9 @@ impl LinkClientFixture {
         let leader = Arc::new(Mutex::new(Some("s1".parse().unwrap())));
         let mut servers = BTreeMap::new();
         for (name, reply) in replies {
-            let (reply, hanging, leader) = (reply.clone(), hanging.clone(), leader.clone());
+            let reply = reply.clone();
+            let hanging = hanging.clone();
+            let leader = leader.clone();
             let service = Arc::new(NamedServer { name, reply, hanging, leader });
             let endpoint = endpoint(&authority, identity(NodeRole::Server, name), service);
             servers.insert(*name, endpoint);

@@ -83,7 +83,8 @@ impl SimulatedNetwork {
         settings: TcpSettings,
     ) -> io::Result<TcpStream> {
         let id = self.update(|state| {
-            let (id, from) = (state.new_id(), state.free_addr(from));
+            let id = state.new_id();
+            let from = state.free_addr(from);
             state.tcp.connections.insert(id, Connection::new(from, to, settings));
             id
         });
@@ -130,7 +131,9 @@ impl TcpStream {
         cx: &mut Context<'_>,
         mut operation: impl FnMut(&mut Connection, Side) -> Poll<T>,
     ) -> Poll<T> {
-        let (clock, id, side) = (self.network.clock, self.connection, self.side);
+        let clock = self.network.clock;
+        let id = self.connection;
+        let side = self.side;
         loop {
             let (result, next) = self.network.update(|state| {
                 state.advance(id, |time| clock.has_reached(time));

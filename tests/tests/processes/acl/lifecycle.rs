@@ -13,7 +13,8 @@ use crate::{
 async fn lookups_follow_the_checks_after_the_token_of_the_registration_is_deleted() {
     let mut cluster = Cluster::plan(&dc1(1, 1));
     acl::launch(&mut cluster).await;
-    let (server, agent) = (cluster.agents[0].client(), cluster.agents[1].client());
+    let server = cluster.agents[0].client();
+    let agent = cluster.agents[1].client();
     let identity = json!({ "NodeIdentities": [{ "NodeName": "dc1-c1", "Datacenter": "dc1" }] });
     let created = write(&server, "/v1/acl/token", identity.to_string()).await;
     let created: serde_json::Value = serde_json::from_str(&created).unwrap();

@@ -205,7 +205,8 @@ impl Row {
         }
         let (_, path) = self.endpoint()?;
         let mut words = self.request.splitn(3, ' ');
-        let (method, target) = (words.next()?, words.next()?);
+        let method = words.next()?;
+        let target = words.next()?;
         let separator = if target.contains('?') { '&' } else { '?' };
         let body = words.next().unwrap_or_default();
         let is_remote = REMOTE.iter().any(|prefix| path.starts_with(prefix));
@@ -372,7 +373,8 @@ async fn call(client: &Client, method: &str, target: &str, secret: &str) -> Repl
     let headers = [("x-consul-token", secret)];
     let response = client.send_with(method, path, &headers, body.to_owned()).await.unwrap();
     let marked = response.header("x-consul-results-filtered-by-acls") == "true";
-    let (succeeded, text) = (response.status.is_success(), response.text());
+    let succeeded = response.status.is_success();
+    let text = response.text();
     Reply { succeeded, text, marked: Some(marked) }
 }
 

@@ -84,7 +84,8 @@ pub(crate) async fn check_rejected(client: &Client, reason: &str) {
         (Method::PUT, "/v1/catalog/register", catalog.as_str()),
     ] {
         let response = client.send(method.clone(), path, body.to_owned()).await.unwrap();
-        let (status, text) = (response.status, response.text());
+        let status = response.status;
+        let text = response.text();
         assert_eq!(status, StatusCode::INTERNAL_SERVER_ERROR, "{method} {path}: {text}");
         assert!(text.contains(reason), "{method} {path}: {text}");
     }

@@ -96,7 +96,8 @@ async fn write(counters: Arc<ClientCounters>, client: Client) {
 
 /// Cuts the link until the agent has noticed it, and restores it.
 async fn toggle_link(cluster: &Cluster) {
-    let (relay, agent) = (cluster.relay.as_ref().unwrap(), &cluster.agents[3]);
+    let relay = cluster.relay.as_ref().unwrap();
+    let agent = &cluster.agents[3];
     let client = agent.client();
     relay.isolate(&[agent.host]);
     wait_for_server_status(&client, "cut off").await;
@@ -135,7 +136,8 @@ async fn a_link_that_flaps_fails_no_stale_read_and_leaks_nothing() {
     cluster.agents[3].configure(json!({ "ports": { "dns": DNS, "https": -1 } }));
     cluster.launch().await;
     let agent = &cluster.agents[3];
-    let (client, own) = (agent.client(), agent.name.clone());
+    let client = agent.client();
+    let own = agent.name.clone();
     let dns = DnsClient((agent.host, DNS).into());
     // One instance on each side: during long cuts each side marks the other as failed.
     let both = [own.as_str(), cluster.agents[0].name.as_str()];

@@ -119,7 +119,8 @@ async fn https_requires_a_client_certificate_of_the_ca() {
     let addr = format!("https://{}:{HTTPS_PORT}", agent.host);
     let authority = path(ca.path(), "consul-agent-ca.pem");
     let files = |dir: &Path| {
-        let (cert, key) = ("dc1-cli-consul-0.pem", "dc1-cli-consul-0-key.pem");
+        let cert = "dc1-cli-consul-0.pem";
+        let key = "dc1-cli-consul-0-key.pem";
         (path(dir, cert), path(dir, key))
     };
     let (cert, key) = files(ca.path());
@@ -260,7 +261,8 @@ async fn http_restrictions_and_size_limits_are_enforced() {
     })
     .await;
     let agent = &cluster.agents[0];
-    let (client, addr) = (agent.client(), agent.http_addr());
+    let client = agent.client();
+    let addr = agent.http_addr();
     let blocked = client.get("/v1/agent/metrics").await.unwrap();
     assert_eq!(blocked.status, StatusCode::FORBIDDEN);
     assert_eq!(blocked.text(), "Endpoint is blocked by agent configuration");
@@ -358,7 +360,8 @@ async fn expired_link_certificate_prevents_start() {
     let long_ago = WallClock::System.now() - Duration::from_secs(30 * 24 * 3600);
     let subject = certs::ca::CertificateSubject::new(identity);
     let issued = cluster.authority().issue(&subject, long_ago, 1).unwrap();
-    let (cert, key) = (dir.join("cert.pem"), dir.join("key.pem"));
+    let cert = dir.join("cert.pem");
+    let key = dir.join("key.pem");
     issued.write(&cert, &key).unwrap();
     let files = json!({ "ca_file": cluster.ca_file(), "cert_file": cert, "key_file": key });
     cluster.agents[0].configure(json!({ "tls": { "defaults": files } }));

@@ -245,7 +245,8 @@ async fn request_leader(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reload_replaces_https_certificate_and_keeps_connections() {
     let home = tempfile::tempdir().unwrap();
-    let (first, next) = (home.path().join("first"), home.path().join("next"));
+    let first = home.path().join("first");
+    let next = home.path().join("next");
     let mut cluster = Cluster::plan(&dc1(1, 0));
     let mut tls = cluster.agents[0].config["tls"].clone();
     tls["https"] = issue(&first, &cluster.agents[0]);

@@ -162,14 +162,16 @@ async fn nodes_run_each_job_once_and_only_during_its_session() {
     cluster.launch().await;
     wait_for_health(&cluster).await;
     let agent = &cluster.agents[0];
-    let (client, file) = (agent.client(), agent.dir.join("runs"));
+    let client = agent.client();
+    let file = agent.dir.join("runs");
     let session = r#"{"Behavior":"delete","TTL":"60s"}"#;
     let create = async || {
         let created = client.put("/v1/session/create", session).await.unwrap();
         let created: Value = serde_json::from_slice(&created.body).unwrap();
         created["ID"].as_str().unwrap().to_owned()
     };
-    let (first, second) = (create().await, create().await);
+    let first = create().await;
+    let second = create().await;
     for session in [&first, &second] {
         let job = json!({ "Command": format!("echo run >> {}", file.display()), "Wait": 1 });
         let key = format!("x/{session}/job?acquire={session}");

@@ -32,7 +32,8 @@ async fn nodes_can_have_names_that_are_no_dns_names() {
     {
         let node: NodeName = name.parse().unwrap();
         let identity = Identity::new("dc1".parse().unwrap(), role, Some(node));
-        let (dir, host) = (cluster.agents[index].dir.join("tls"), cluster.agents[index].host);
+        let dir = cluster.agents[index].dir.join("tls");
+        let host = cluster.agents[index].host;
         let tls = issue(cluster.authority(), &cluster.ca_file(), &dir, identity, host);
         cluster.agents[index].configure(json!({ "node_name": name, "tls": tls }));
         cluster.agents[index].name = name.to_owned();

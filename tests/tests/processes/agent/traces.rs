@@ -96,7 +96,8 @@ async fn remote_request_is_traced_through_three_agents() {
     }
     cluster.launch().await;
     let client = cluster.agents[1].client();
-    let (path, headers) = ("/v1/kv/traced?dc=dc2", [("traceparent", PARENT)]);
+    let path = "/v1/kv/traced?dc=dc2";
+    let headers = [("traceparent", PARENT)];
     let put = client.send_with(Method::PUT, path, &headers, "s3cret").await.unwrap();
     assert_eq!((put.status, put.header("x-causeway-trace")), (StatusCode::OK, TRACE));
     check_logs(&cluster).await;

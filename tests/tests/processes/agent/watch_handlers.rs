@@ -51,7 +51,8 @@ fn watch(cluster: &Cluster, args: &[&str]) -> Child {
 async fn watch_command_runs_its_handler_for_each_change() {
     let cluster = Cluster::start(&dc1(1, 0)).await;
     let agent = &cluster.agents[0];
-    let (client, file) = (agent.client(), agent.dir.join("noted"));
+    let client = agent.client();
+    let file = agent.dir.join("noted");
     let line = record_command(&file);
     let mut child = watch(&cluster, &["-type=key", "-key=a", &line]);
     wait_for_record(&file, Value::is_null).await;

@@ -174,7 +174,8 @@ async fn prepared_query_runs_by_id_or_name_and_survives_restart() {
 async fn prepared_queries_fail_over_via_http_and_dns() {
     let mut cluster = start().await;
     let index = cluster.clients("dc1")[0];
-    let (client, host) = (cluster.agents[index].client(), cluster.agents[index].host);
+    let client = cluster.agents[index].client();
+    let host = cluster.agents[index].host;
     let dns = DnsClient((host, DNS_PORT).into());
     for dc in ["dc2", "dc3"] {
         register(&cluster, dc, 1, json!({ "Tags": [dc] }), "passing").await;

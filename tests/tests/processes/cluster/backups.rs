@@ -78,7 +78,8 @@ async fn wait_for_check(agent: &AgentProcess, service: &str, check: &str, status
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn uploaded_snapshots_are_complete_and_rotated() {
     let cluster = Cluster::start(&dc1(1, 0)).await;
-    let (server, client) = (&cluster.agents[0], cluster.agents[0].client());
+    let server = &cluster.agents[0];
+    let client = cluster.agents[0].client();
     let mut random = SmallRng::seed_from_u64(7);
     for number in 0..20 {
         let value: Vec<u8> = (0..500_000).map(|_| random.random()).collect();

@@ -48,7 +48,8 @@ async fn node_order(client: &Client, query: &str) -> Result<String, String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agents_publish_coordinates_and_rtt_estimates_between_them() {
     let cluster = Cluster::start(&dc1(3, 1)).await;
-    let (agent, client) = (&cluster.agents[3], cluster.agents[3].client());
+    let agent = &cluster.agents[3];
+    let client = cluster.agents[3].client();
     until(timeouts::RECOVERY, "all agents have published their coordinates", async || {
         let list = client.json("/v1/coordinate/nodes").await.unwrap();
         let found = nodes(&list);
@@ -110,7 +111,8 @@ async fn manual_coordinates_sort_lookups_wake_queries_and_survive_restarts() {
         tokio::spawn(async move { client.get(&path).await.unwrap().index() })
     };
     let of = async |path: &str| client.get(path).await.unwrap().index();
-    let (all, one) = (of("/v1/coordinate/nodes").await, of("/v1/coordinate/node/b").await);
+    let all = of("/v1/coordinate/nodes").await;
+    let one = of("/v1/coordinate/node/b").await;
     let all = (all, waiting(format!("/v1/coordinate/nodes?index={all}&wait=60s")));
     let one = (one, waiting(format!("/v1/coordinate/node/b?index={one}&wait=60s")));
     put_coordinate(&client, "b", 30.0).await;

@@ -89,8 +89,10 @@ impl Contender {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lock_of_a_paused_or_failed_node_passes_to_the_next_holder() {
     let mut cluster = Cluster::start(&dc1(3, 2)).await;
-    let (dc, storage) = (("dc1", Instant::now()), FencedStorage::default());
-    let (first, second) = (3, 4);
+    let dc = ("dc1", Instant::now());
+    let storage = FencedStorage::default();
+    let first = 3;
+    let second = 4;
 
     let paused = Contender::new(&cluster.agents[first], dc, 0, &OF_NODE).await;
     let before = paused.acquire().await;

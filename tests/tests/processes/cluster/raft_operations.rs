@@ -20,7 +20,8 @@ const CLIENT: usize = 3;
 
 /// Writes keys until `stop` is set. Returns the number of attempts and the errors.
 async fn write(client: Client, stop: Arc<AtomicBool>) -> (u32, Vec<String>) {
-    let (mut count, mut errors) = (0, Vec::new());
+    let mut count = 0;
+    let mut errors = Vec::new();
     while !stop.load(Relaxed) {
         count += 1;
         match client.kv_put("counter", &count.to_string()).await {
@@ -169,7 +170,8 @@ async fn read_replica_answers_stale_reads_and_never_votes() {
     for agent in &mut cluster.agents {
         agent.wait_for_http().await;
     }
-    let (client, name) = (cluster.agents[0].client(), cluster.agents[REPLICA].name.clone());
+    let client = cluster.agents[0].client();
+    let name = cluster.agents[REPLICA].name.clone();
     until(timeouts::RECOVERY, "there is a leader", async || {
         client.kv_put("key", "1").await.map(drop).map_err(|error| format!("{error:#}"))
     })

@@ -62,7 +62,8 @@ async fn wait_for_addresses(cluster: &Cluster, index: usize) {
 async fn servers_restarted_at_new_addresses_elect_a_leader_and_are_found() {
     let remote = DatacenterSpec { dc: "dc2", servers: 1, clients: 0 };
     let mut cluster = Cluster::start(&[dc1(3, 1)[0], remote]).await;
-    let (agent, b1) = (3, 4);
+    let agent = 3;
+    let b1 = 4;
     assert!(cluster.agents[agent].client().kv_put("kept", "safe").await.unwrap());
 
     let hosts = [101, 102, 103].map(|number| cluster.spare_host(number));

@@ -65,7 +65,8 @@ async fn until_member(client: &Client, pool: &str, name: &str, status: Option<u6
 
 /// Writes a new key each time until `stop` is set. Returns the number of keys and the errors.
 async fn write(client: Client, stop: Arc<AtomicBool>) -> (u32, Vec<String>) {
-    let (mut count, mut errors) = (0, Vec::new());
+    let mut count = 0;
+    let mut errors = Vec::new();
     while !stop.load(Relaxed) {
         match client.kv_put(&format!("written/{count:06}"), "").await {
             Ok(true) => {}
@@ -81,7 +82,8 @@ async fn write(client: Client, stop: Arc<AtomicBool>) -> (u32, Vec<String>) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_servers_are_replaced_without_a_failed_or_lost_write() {
     let mut cluster = Cluster::start(&two_datacenters()).await;
-    let (client, remote) = (cluster.agents[CLIENT].client(), cluster.agents[REMOTE].client());
+    let client = cluster.agents[CLIENT].client();
+    let remote = cluster.agents[REMOTE].client();
     let faster = ["operator", "autopilot", "set-config", "-server-stabilization-time=2s"];
     let (code, _, err) = cluster.agents[CLIENT].run(&faster);
     assert_eq!(code, Some(0), "{err}");

@@ -21,7 +21,8 @@ async fn limited_rates_do_not_affect_health_and_discovery() {
     let limits = json!({ "request_limits": { "mode": "enforcing", "write_rate": RATE } });
     cluster.agents[0].configure(json!({ "limits": limits }));
     cluster.launch().await;
-    let (server, agent) = (cluster.agents[0].client(), cluster.agents[1].client());
+    let server = cluster.agents[0].client();
+    let agent = cluster.agents[1].client();
     // A registration may have used the token of the first write.
     server.put("/v1/kv/a", "1").await.unwrap();
     for client in [&server, &agent] {

@@ -52,7 +52,8 @@ async fn wait_for_end(client: &Client, session: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sessions_end_with_their_checks_their_node_or_their_ttl() {
     let mut cluster = Cluster::start(&dc1(3, 2)).await;
-    let (first, second) = (cluster.agents[3].client(), cluster.agents[4].client());
+    let first = cluster.agents[3].client();
+    let second = cluster.agents[4].client();
     let without_ttl = create(&first, "", &json!({ "NodeChecks": [] })).await;
     let ttl = create(&first, "", &json!({ "TTL": "10s", "NodeChecks": [] })).await;
     let fence = acquire(&first, "ttl", &ttl).await.unwrap();
@@ -109,7 +110,8 @@ async fn sessions_end_with_their_checks_their_node_or_their_ttl() {
 async fn sessions_lock_keys_of_other_datacenters() {
     let one = |dc| DatacenterSpec { dc, servers: 1, clients: 0 };
     let cluster = Cluster::start(&[one("dc1"), one("dc2")]).await;
-    let (here, there) = (cluster.agents[0].client(), cluster.agents[1].client());
+    let here = cluster.agents[0].client();
+    let there = cluster.agents[1].client();
     let rejected = here.put("/v1/session/create?dc=dc2", "").await.unwrap();
     assert!(rejected.text().contains("TTL"), "{}", rejected.text());
     let session = create(&here, "?dc=dc2", &json!({ "TTL": "15s" })).await;

@@ -36,7 +36,8 @@ struct Load {
 
 impl Load {
     fn start(clients: &[Client]) -> Self {
-        let (stopped, verified) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let stopped = Arc::new(AtomicBool::new(false));
+        let verified = Arc::new(AtomicU64::new(0));
         let tasks = (0..CLIENTS).map(|number| {
             let client = clients[number % clients.len()].clone();
             tokio::spawn(run_client(client, number, stopped.clone(), verified.clone()))

@@ -48,7 +48,8 @@ async fn records(client: &Client) -> Vec<Value> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_for_consul_contains_everything() {
     let cluster = Cluster::start(&dc1(3, 1)).await;
-    let (agent, client) = (&cluster.agents[3], cluster.agents[3].client());
+    let agent = &cluster.agents[3];
+    let client = cluster.agents[3].client();
     let mut random = SmallRng::seed_from_u64(7);
     for number in 0..KEYS {
         let value: Vec<u8> = (0..50_000).map(|_| random.random()).collect();

@@ -44,7 +44,8 @@ async fn value(client: &Client, key: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn everything_follows_the_source_except_what_users_have_written() {
     let (from, to) = tokio::join!(Cluster::start(&SINGLE), Cluster::start(&SINGLE));
-    let (source, target) = (from.agents[0].client(), to.agents[0].client());
+    let source = from.agents[0].client();
+    let target = to.agents[0].client();
     for key in ["changed", "deleted", "theirs"] {
         source.kv_put(key, "first").await.unwrap();
     }
@@ -87,7 +88,8 @@ async fn everything_follows_the_source_except_what_users_have_written() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locks_are_copied_until_their_sessions_end() {
     let (from, to) = tokio::join!(Cluster::start(&SINGLE), Cluster::start(&SINGLE));
-    let (source, target) = (from.agents[0].client(), to.agents[0].client());
+    let source = from.agents[0].client();
+    let target = to.agents[0].client();
     let holder = session(&source).await;
     assert!(source.kv_put(&format!("lock?acquire={holder}"), "first").await.unwrap());
     let _import = import(&from, &to, &["-follow"]).stdout(Stdio::null()).spawn().unwrap();

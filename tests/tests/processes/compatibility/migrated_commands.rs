@@ -55,7 +55,8 @@ async fn services_are_registered_from_files_in_any_notation() {
         ("b.json", r#"{"services": [{"name": "b", "port": 80}]}"#),
         ("c.hcl", "service { name = \"c\" }"),
     ] {
-        let (file, service) = (agent.dir.join(name), &name[..1]);
+        let file = agent.dir.join(name);
+        let service = &name[..1];
         fs::write(&file, text).unwrap();
         let file = file.to_str().unwrap();
         let (code, out, err) = agent.run(&["services", "register", file]);

@@ -64,7 +64,8 @@ pub(crate) fn describe_command(command: &[&str], parent: &str, lines: &mut BTree
     let (_, out, err) = run(dir.path(), None, &words);
     let name = command.join(" ");
     lines.insert(name.clone());
-    let (help, mut is_list) = (out + &err, false);
+    let help = out + &err;
+    let mut is_list = false;
     if help == parent {
         return;
     }
@@ -160,7 +161,8 @@ fn differences(place: &str, before: &Value, now: &Value, found: &mut Vec<String>
 
 /// Sends requests, and returns the shape of each answer. `$ID` is the ID in the last answer with one.
 async fn send_all<'a>(client: &Client, lines: impl Iterator<Item = &'a str>) -> Map<String, Value> {
-    let (mut answers, mut id) = (Map::new(), String::new());
+    let mut answers = Map::new();
+    let mut id = String::new();
     for line in lines {
         let request = line.replace("$ID", &id).replace("$SECRET", MANAGEMENT);
         let mut words = request.splitn(3, ' ');

@@ -227,8 +227,8 @@ async fn create(release: &Path, binary: &Path, features: &[&str]) {
             ["SNAPSHOT"] => write_until_snapshot(&cluster).await,
             ["WAIT", read, text] => wait_for_text(&cluster, agent, read, text).await,
             _ => {
-                let (method, path) =
-                    (words[0].parse::<Method>().unwrap(), words[1].replace("$ID", &id));
+                let method = words[0].parse::<Method>().unwrap();
+                let path = words[1].replace("$ID", &id);
                 let body = words.get(2).copied().unwrap_or_default().to_owned();
                 let answer =
                     cluster.agents[agent].client().send(method, &path, body).await.unwrap();
@@ -262,7 +262,8 @@ async fn record(release: &Path, binary: &Path, with_keys: bool) {
         (true, true) => &["0.2.0", "keys"],
     };
     create(release, binary, features).await;
-    let (mut cluster, mut answers) = (open(release, Some(binary)).await, json!({}));
+    let mut cluster = open(release, Some(binary)).await;
+    let mut answers = json!({});
     for (agent, words) in steps(READS, features) {
         if !cluster.agents[agent].is_running() {
             cluster.launch().await;

@@ -185,7 +185,8 @@ async fn prepared_query_sorts_by_distance_from_the_client() {
     let server = &cluster.agents[0];
     let mut coordinates = Vec::new();
     for number in 1..=9_u8 {
-        let (node, address) = (format!("n{number}"), format!("198.18.0.{number}"));
+        let node = format!("n{number}");
+        let address = format!("198.18.0.{number}");
         let service = json!({ "Service": "web", "Port": 80 });
         let service = if number < 9 { service } else { json!({ "Service": "client", "Port": 1 }) };
         register_instance(server, &node, &address, service).await;

@@ -110,7 +110,8 @@ async fn node_names_resolve_and_servers_are_the_zones_name_servers() {
     let cluster = start_cluster(&crate::dc1(1, 1), json!({})).await;
     let [server, client] = [&cluster.agents[0], &cluster.agents[1]];
     for agent in &cluster.agents {
-        let (host, texts) = (client.host.to_string(), ["consul-network-segment=", "rack=7"]);
+        let host = client.host.to_string();
+        let texts = ["consul-network-segment=", "rack=7"];
         wait_for_answer(agent, "dc1-c1.node.consul.", A, (NO_ERROR, &[&host])).await;
         wait_for_answer(agent, "dc1-c1.node.dc1.consul.", TXT, (NO_ERROR, &texts)).await;
         wait_for_answer(agent, "nobody.node.consul.", A, (NX_DOMAIN, &[])).await;

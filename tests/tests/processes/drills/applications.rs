@@ -42,7 +42,8 @@ fn start(dir: &Path, run: &TopologyRun, flags: &[&str]) -> Child {
     }
     fs::write(dir.join("mine.toml"), DRILL).unwrap();
     let against = format!("-against=http://{}", run.http("dc1/server-1"));
-    let (inject, clear) = (format!("-inject={INJECT}"), format!("-clear={CLEAR}"));
+    let inject = format!("-inject={INJECT}");
+    let clear = format!("-clear={CLEAR}");
     let args = [&["run", "mine.toml", &against, &inject, &clear], flags].concat();
     drill_command(dir, &args).current_dir(dir).spawn().unwrap()
 }

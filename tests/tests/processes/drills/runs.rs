@@ -97,7 +97,8 @@ pub(crate) fn drill_command(dir: &Path, args: &[&str]) -> Command {
 /// Waits for a progress line that contains this text.
 pub(crate) fn wait_for_step(child: &mut Child, text: &str) -> BufReader<std::process::ChildStderr> {
     let mut progress = BufReader::new(child.stderr.take().unwrap());
-    let (mut all, mut line) = (String::new(), String::new());
+    let mut all = String::new();
+    let mut line = String::new();
     while !line.contains(text) {
         line.clear();
         assert!(progress.read_line(&mut line).unwrap() > 0, "missing {text:?} in\n{all}");
@@ -130,7 +131,8 @@ fn was_reported(report: &Value, dc: &str, health: &str) -> bool {
 #[test]
 fn drill_with_a_lost_leader_and_a_split_wan_meets_safety_limits() {
     let dir = tempfile::tempdir().unwrap();
-    let (plan, drill) = (dir.path().join("plan.toml"), dir.path().join("faults.toml"));
+    let plan = dir.path().join("plan.toml");
+    let drill = dir.path().join("faults.toml");
     fs::write(&plan, TWO_DATACENTERS).unwrap();
     fs::write(&drill, LEADER_THEN_WAN).unwrap();
     let args = ["run", &drill.display().to_string(), &format!("-plan={}", plan.display())];

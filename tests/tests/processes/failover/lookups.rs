@@ -98,8 +98,10 @@ pub(crate) async fn wait_until_served_by(client: &Client, path: &str, dcs: &[usi
 
 /// Repeats lookups over HTTP and DNS until stopped, and records empty and failed answers.
 fn start_lookups(client: Client, dns: DnsClient) -> (Arc<AtomicBool>, Arc<Mutex<Vec<String>>>) {
-    let (stop, failed) = (Arc::<AtomicBool>::default(), Arc::<Mutex<Vec<String>>>::default());
-    let (stopped, notes) = (stop.clone(), failed.clone());
+    let stop = Arc::<AtomicBool>::default();
+    let failed = Arc::<Mutex<Vec<String>>>::default();
+    let stopped = stop.clone();
+    let notes = failed.clone();
     tokio::spawn(async move {
         while !stopped.load(Relaxed) {
             for path in [WEB, "/v1/health/service/web?passing&stale"] {
@@ -128,7 +130,8 @@ async fn failover_answers_every_lookup_through_three_failures() {
         set_status(&cluster, dc, "passing").await;
     }
     let index = cluster.clients("dc1")[0];
-    let (client, host) = (cluster.agents[index].client(), cluster.agents[index].host);
+    let client = cluster.agents[index].client();
+    let host = cluster.agents[index].host;
     let dns = DnsClient((host, DNS_PORT).into());
     wait_until_served_by(&client, WEB, &[0]).await;
     // Wait until both other datacenters are mirrored.
@@ -295,7 +298,8 @@ async fn blocking_query_wakes_when_a_datacenter_joins() {
         set_status(&cluster, dc, "passing").await;
     }
     set_status(&cluster, 0, "critical").await;
-    let (home, remote) = (server(&cluster, "dc1"), server(&cluster, "dc2"));
+    let home = server(&cluster, "dc1");
+    let remote = server(&cluster, "dc2");
     let client = cluster.agents[home].client();
     wait_until_served_by(&client, WEB, &[1]).await;
     cluster.agents[remote].kill();
@@ -399,7 +403,8 @@ async fn no_answer_is_empty_while_remote_instances_fail_and_recover() {
     wait_until_served_by(&client, WEB, &[2]).await;
     let stop = Arc::new(AtomicBool::new(false));
     let look_up = |_| {
-        let (client, stop) = (client.clone(), stop.clone());
+        let client = client.clone();
+        let stop = stop.clone();
         tokio::spawn(async move {
             while !stop.load(Relaxed) {
                 assert!(!addresses(&get(&client, WEB).await.unwrap()).unwrap().is_empty());

@@ -41,7 +41,8 @@ async fn the_first_policy_and_its_removal_wake_blocking_queries() {
     for (method, path, body, has_instance) in changes {
         let mut watches = Vec::new();
         for path in [WEB.to_owned(), format!("{WEB}&cached")] {
-            let (client, mut last) = (client.clone(), client.get(&path).await.unwrap());
+            let client = client.clone();
+            let mut last = client.get(&path).await.unwrap();
             watches.push(tokio::spawn(async move {
                 while last.text().contains(ADDRESSES[1]) != has_instance {
                     let path = format!("{path}&wait=10m&index={}", last.index());

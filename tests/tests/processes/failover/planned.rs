@@ -31,8 +31,8 @@ async fn wait_for_findings(agent: &AgentProcess, expected: &[&str]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn used_lookups_survive_a_restart_and_locks_count_until_they_end() {
     let mut cluster = start(json!({ "min_healthy": 1 })).await;
-    let (server, dc2) =
-        (cluster.servers("dc1")[0], cluster.agents[cluster.servers("dc2")[0]].client());
+    let server = cluster.servers("dc1")[0];
+    let dc2 = cluster.agents[cluster.servers("dc2")[0]].client();
     set_status(&cluster, 0, "passing").await;
     set_status(&cluster, 1, "passing").await;
     let client = cluster.agents[server].client();
@@ -72,7 +72,8 @@ async fn a_drained_datacenter_tells_balancers_and_watches_and_can_be_tested() {
     cluster.agents[index].configure(json!({ "watches": [watch] }));
     cluster.run(index).await;
     cluster.ready().await;
-    let (agent, client) = (&cluster.agents[index], cluster.agents[index].client());
+    let agent = &cluster.agents[index];
+    let client = cluster.agents[index].client();
     set_status(&cluster, 0, "passing").await;
     set_status(&cluster, 1, "passing").await;
     let serves = async || client.get("/v1/federation/serves/web").await.unwrap().status;

@@ -67,7 +67,8 @@ async fn wait_everywhere(cluster: &Cluster, agents: &[usize], path: &str, timeou
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn config_entries_replicate_everywhere_and_survive_loss_of_the_primary() {
     let mut cluster = start_federation().await;
-    let (all, others) = ([0, 1, 2, 3, 4, 5], [1, 2, 3, 4, 5]);
+    let all = [0, 1, 2, 3, 4, 5];
+    let others = [1, 2, 3, 4, 5];
     wait_everywhere(&cluster, &all, "/v1/config/proxy-defaults/global", Some("")).await;
 
     // Write through a client agent outside the primary datacenter. The `dc` parameter is ignored.
@@ -171,7 +172,8 @@ async fn rebuilt_primary_restores_config_entries_from_other_datacenters() {
     wait_everywhere(&cluster, &all, &path("old"), Some("1s")).await;
 
     // Restore the primary from an outdated copy of its data.
-    let (data, saved) = (cluster.agents[0].data_dir(), cluster.agents[0].dir.join("saved"));
+    let data = cluster.agents[0].data_dir();
+    let saved = cluster.agents[0].dir.join("saved");
     cluster.agents[0].kill();
     copy_directory(&data, &saved);
     cluster.run(0).await;

@@ -90,13 +90,15 @@ impl Prober {
             stop: Arc::<AtomicBool>::default(),
         };
         for kind in KINDS {
-            let (start, results, stop) =
-                (prober.start, prober.results.clone(), prober.stop.clone());
+            let start = prober.start;
+            let results = prober.results.clone();
+            let stop = prober.stop.clone();
             let client = client.clone();
             prober.running.spawn(async move {
                 let mut under_way = JoinSet::new();
                 while !stop.load(Relaxed) {
-                    let (client, results) = (client.clone(), results.clone());
+                    let client = client.clone();
+                    let results = results.clone();
                     under_way.spawn(async move {
                         let started = start.elapsed();
                         let outcome = probe(kind, &client, dns);
@@ -319,7 +321,8 @@ async fn frozen_datacenter_with_a_thousand_clients_affects_only_its_own_requests
     let freeze = async |cluster: &mut Cluster| {
         signal(cluster, "STOP");
         for _ in 0..CONCURRENT_CLIENTS {
-            let (client, stop) = (client.clone(), stop.clone());
+            let client = client.clone();
+            let stop = stop.clone();
             asking.spawn(async move {
                 while !stop.load(Relaxed) {
                     // The results of these requests do not matter.
@@ -341,7 +344,8 @@ async fn frozen_datacenter_with_a_thousand_clients_affects_only_its_own_requests
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_way_datacenter_affects_only_its_own_requests() {
     let mut cluster = start_federation().await;
-    let (ours, theirs) = (hosts(&cluster, "dc1"), hosts(&cluster, "dc2"));
+    let ours = hosts(&cluster, "dc1");
+    let theirs = hosts(&cluster, "dc2");
     let from_there: BTreeSet<_> =
         theirs.iter().flat_map(|their| ours.iter().map(|our| (*their, *our))).collect();
     let cut = async |cluster: &mut Cluster| {

@@ -63,7 +63,8 @@ fn hosts(cluster: &Cluster, indexes: &[usize]) -> Vec<IpAddr> {
 /// Cuts dc1 from dc2.
 fn cut_dc1_from_dc2(cluster: &Cluster) {
     let dc1 = [cluster.servers("dc1"), cluster.clients("dc1")].concat();
-    let (dc1, dc2) = (hosts(cluster, &dc1), hosts(cluster, &cluster.servers("dc2")));
+    let dc1 = hosts(cluster, &dc1);
+    let dc2 = hosts(cluster, &cluster.servers("dc2"));
     cluster.relay.as_ref().unwrap().cut(&dc1, &dc2);
 }
 
@@ -194,7 +195,8 @@ async fn server_cut_from_its_leader_reaches_it_through_another_datacenter() {
     let isolated_server = others[0];
     // First cut the server from the leader, then from all others.
     for peers in [vec![leader], vec![leader, others[1]]] {
-        let (some, remaining) = (hosts(&cluster, &[isolated_server]), hosts(&cluster, &peers));
+        let some = hosts(&cluster, &[isolated_server]);
+        let remaining = hosts(&cluster, &peers);
         cluster.relay.as_ref().unwrap().cut(&some, &remaining);
         let client = cluster.agents[isolated_server].client().with_timeout(timeouts::ANSWER);
         let round = peers.len();
@@ -257,7 +259,8 @@ async fn isolated_server_without_detour_fails_writes_immediately() {
         if detours {
             remaining.iter().for_each(|index| cluster.agents[*index].kill());
         } else {
-            let (some, remaining) = (hosts(&cluster, &[isolated]), hosts(&cluster, &remaining));
+            let some = hosts(&cluster, &[isolated]);
+            let remaining = hosts(&cluster, &remaining);
             cluster.relay.as_ref().unwrap().cut(&some, &remaining);
         }
         let client = cluster.agents[isolated].client().with_timeout(timeouts::IMMEDIATE);

@@ -67,7 +67,8 @@ async fn wait_for_stat(client: &Client, key: &str, expected: usize) {
 async fn a_long_answer_crosses_the_wan_deflated_and_only_after_a_change() {
     const DIGITS: usize = 400_000;
     let cluster = start_federation().await;
-    let (local, remote) = (cluster.agents[0].client(), cluster.agents[2].client());
+    let local = cluster.agents[0].client();
+    let remote = cluster.agents[2].client();
     let relayed = || cluster.relay.as_ref().unwrap().relayed() as usize;
     for seed in 0..2 {
         let digits = SmallRng::seed_from_u64(seed).random_iter::<u8>().take(DIGITS);

@@ -63,7 +63,8 @@ impl GatewayTestbed {
     async fn check_requests(&self, what: &str) {
         for (from, to) in [("dc1", "dc2"), ("dc2", "dc1")] {
             let client = self.client(from).with_timeout(timeouts::IMMEDIATE);
-            let (path, key) = (format!("{what}-{from}?dc={to}"), format!("{what}-{from}"));
+            let path = format!("{what}-{from}?dc={to}");
+            let key = format!("{what}-{from}");
             until(timeouts::RECOVERY, &format!("{what}: {from} writes in {to}"), async || {
                 let put = client.kv_put(&path, what).await.map_err(|error| format!("{error:#}"))?;
                 let read = client.kv_get(&path).await.map_err(|error| format!("{error:#}"))?;
@@ -119,7 +120,8 @@ impl UntrustedTraffic {
         let stopped = stop.clone();
         let thread = thread::spawn(move || {
             let mut random = SmallRng::seed_from_u64(7);
-            let (mut sent, mut packet) = (0_u32, [0; 1300]);
+            let mut sent = 0_u32;
+            let mut packet = [0; 1300];
             let mut receivers: Vec<UdpSocket> = Vec::new();
             let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
             sender.set_nonblocking(true).unwrap();
@@ -195,7 +197,8 @@ async fn gateways_survive_failure_and_untrusted_traffic() {
     let client = testbed.client("dc1");
     let members = client.json("/v1/agent/members?wan=1").await.unwrap();
     for member in members.as_array().unwrap() {
-        let (addr, gateways) = (member["Addr"].as_str().unwrap(), &member["Tags"]["gateways"]);
+        let addr = member["Addr"].as_str().unwrap();
+        let gateways = &member["Tags"]["gateways"];
         assert!(addr.starts_with("fdca:") && gateways.is_string(), "{member}");
     }
     register(&testbed.client("dc2")).await;

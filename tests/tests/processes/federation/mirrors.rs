@@ -119,7 +119,8 @@ async fn mirror_answers_stale_reads_of_a_lost_datacenter() {
     cluster.agents[lost].kill();
     wait_until_lost(&client).await;
     for agent in local {
-        let (client, name) = (cluster.agents[agent].client(), format!("{WEB}?dc=dc2&stale"));
+        let client = cluster.agents[agent].client();
+        let name = format!("{WEB}?dc=dc2&stale");
         let found = get(&client, &name).await.unwrap();
         assert_eq!(found.status, StatusCode::OK);
         assert!(found.text().contains("10.9.0.1") && found.text().contains("10.9.0.2"));
@@ -196,7 +197,8 @@ async fn mirrors_survive_leader_failure_and_follow_a_rebuilt_datacenter() {
 /// Returns a federation, the server of dc1, and its client agent, which knows dc2 as a fallback.
 async fn start_with_fallback() -> (Cluster, usize, usize) {
     let cluster = start(1).await;
-    let (server, agent) = (cluster.servers("dc1")[0], cluster.clients("dc1")[0]);
+    let server = cluster.servers("dc1")[0];
+    let agent = cluster.clients("dc1")[0];
     let source = cluster.agents[server].client();
     register(&source, "10.9.0.1").await;
     assert!(source.kv_put("config/a", "1").await.unwrap());
@@ -219,8 +221,8 @@ async fn start_with_fallback() -> (Cluster, usize, usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fallback_servers_fail_over_until_the_own_servers_are_back() {
     let (mut cluster, server, agent) = start_with_fallback().await;
-    let (client, far) =
-        (cluster.agents[agent].client(), cluster.agents[cluster.servers("dc2")[0]].client());
+    let client = cluster.agents[agent].client();
+    let far = cluster.agents[cluster.servers("dc2")[0]].client();
     let api = json!({ "Node": "n", "Address": "10.9.0.2", "Service": { "Service": "api" } });
     far.put("/v1/catalog/register", api.to_string()).await.unwrap().ok().unwrap();
     let failover = json!({ "*": { "Datacenters": ["dc2"] } });
@@ -253,7 +255,8 @@ async fn fallback_servers_fail_over_until_the_own_servers_are_back() {
 async fn a_read_goes_to_the_next_fallback_server_if_one_stops_responding() {
     let spec = |dc, clients| DatacenterSpec { dc, servers: 1, clients };
     let mut cluster = Cluster::plan(&[spec("dc1", 1), spec("dc2", 0), spec("dc3", 0)]);
-    let (server, agent) = (0, 1);
+    let server = 0;
+    let agent = 1;
     for index in [server, 2, 3] {
         cluster.run(index).await;
     }
@@ -353,7 +356,8 @@ async fn mirror_skips_a_lagging_nearest_server() {
     let mut cluster = Cluster::plan_relayed(&[dc("dc1", 1), dc("dc2", 3)]);
     cluster.launch().await;
     let leader = cluster.leader("dc2", None).await;
-    let (local, source) = (cluster.agents[0].client(), cluster.agents[leader].client());
+    let local = cluster.agents[0].client();
+    let source = cluster.agents[leader].client();
     register(&source, "10.9.0.1").await;
     wait_for_mirror(&local, &source, WEB).await;
     let others = cluster.servers("dc2");

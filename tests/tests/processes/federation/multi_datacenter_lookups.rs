@@ -147,7 +147,8 @@ async fn blocking_lookup_wakes_when_any_datacenter_changes() {
         let waits = format!("{path}&wait=60s&index={index}");
         let brief = get(&client, &format!("{path}&wait=100ms&index={index}")).await.unwrap();
         assert_eq!(brief.header(header), index, "{}", brief.text());
-        let (waiter, ask) = (client.clone(), waits.clone());
+        let waiter = client.clone();
+        let ask = waits.clone();
         let waiting = tokio::spawn(async move { get(&waiter, &ask).await });
         tokio::time::sleep(Duration::from_millis(300)).await;
         assert!(!waiting.is_finished(), "the query returned without a change");

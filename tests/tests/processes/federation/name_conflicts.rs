@@ -209,7 +209,8 @@ async fn rebuilt_datacenter_rejoins_with_new_servers_data_and_ca() {
     let old = std::fs::read_to_string(cluster.ca_file()).unwrap();
     let both = format!("{old}{}", authority.certificate_pem());
     let agent = &mut cluster.agents[index];
-    let (dir, host) = (agent.dir.join("new"), agent.host);
+    let dir = agent.dir.join("new");
+    let host = agent.host;
     std::fs::create_dir_all(&dir).unwrap();
     std::fs::write(dir.join("ca.pem"), &both).unwrap();
     let name = agent.name.parse().unwrap();

@@ -35,7 +35,8 @@ impl Server {
     async fn send(&self, token: &str, request: &str, body: &Value) -> Response {
         let (method, path) = request.split_once(' ').unwrap();
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let (path, headers) = (format!("/v1/{path}"), [("X-Consul-Token", token)]);
+        let path = format!("/v1/{path}");
+        let headers = [("X-Consul-Token", token)];
         self.0.send_with(method.parse().unwrap(), &path, &headers, body).await.unwrap()
     }
 
@@ -144,7 +145,8 @@ async fn use_mesh(writer: &Server, reader: &Server, name: &str) {
 
 /// Expired tokens are hidden, but their expiration time cannot change until they are deleted.
 async fn use_expiry(server: &Server, id: &str) {
-    let (request, secret) = (format!("PUT acl/token/{id}?import"), id.replace('a', "b"));
+    let request = format!("PUT acl/token/{id}?import");
+    let secret = id.replace('a', "b");
     for lifetime in [Duration::from_secs(1), Duration::from_secs(3600)] {
         until(timeouts::CHANGE, "the token is created", async || {
             let expires = Timestamp::of(OffsetDateTime::now_utc() + lifetime);
@@ -157,8 +159,9 @@ async fn use_expiry(server: &Server, id: &str) {
 
 /// What only the primary does, and what names it.
 async fn use_operations(cluster: &Cluster, servers: [&Server; 2], primary: usize) {
-    let (server, other, dc) =
-        (servers[primary], servers[1 - primary], format!("dc{}", primary + 1));
+    let server = servers[primary];
+    let other = servers[1 - primary];
+    let dc = format!("dc{}", primary + 1);
     let status = other.call("GET acl/replication", NO_BODY).await;
     assert_eq!((text(&status, "SourceDatacenter"), &status["Running"]), (&*dc, &json!(true)));
     other
@@ -196,7 +199,8 @@ async fn use_everything(cluster: &Cluster, servers: [&Server; 2], primary: usize
 /// Returns a configuration of the CA with a root of another origin.
 async fn external_root(server: &Server) -> Value {
     let roots = server.call("GET connect/ca/roots", NO_BODY).await;
-    let (now, ttl) = (OffsetDateTime::now_utc(), Duration::from_hours(5 * 365 * 24));
+    let now = OffsetDateTime::now_utc();
+    let ttl = Duration::from_hours(5 * 365 * 24);
     let root = MeshAuthority::create_root(text(&roots, "TrustDomain"), now, ttl).unwrap();
     let config = json!({ "RootCert": root.certificate_pem(), "PrivateKey": root.key_pem() });
     json!({ "Provider": "consul", "Config": config })

@@ -24,7 +24,8 @@ async fn wait_for(cluster: &Cluster, agent: usize, primary: &Value, name: &str) 
     until(timeouts::RECOVERY, "the datacenter follows", async || {
         let status = client.json("/v1/federation/status").await;
         let status = status.map_err(|error| format!("{error:#}"))?;
-        let (dc, epoch) = (&status["Primary"]["Datacenter"], &status["Primary"]["Epoch"]);
+        let dc = &status["Primary"]["Datacenter"];
+        let epoch = &status["Primary"]["Epoch"];
         let entry = client.get(&format!("/v1/config/service-defaults/{name}")).await;
         let found = entry.map_err(|error| format!("{error:#}"))?.status == StatusCode::OK;
         if found && json!([dc, epoch]) == *primary {

@@ -91,7 +91,8 @@ async fn rolling_restart_fails_no_remote_request() {
     let (done, is_done) = watch::channel(false);
     let asking: JoinSet<_> = (0..8)
         .map(|_| {
-            let (client, is_done) = (client.clone(), is_done.clone());
+            let client = client.clone();
+            let is_done = is_done.clone();
             async move {
                 while !*is_done.borrow() {
                     client.kv_get("kept?dc=dc2").await.unwrap();

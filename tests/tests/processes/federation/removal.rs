@@ -179,8 +179,8 @@ async fn left_and_force_left_servers_are_shown_as_left_everywhere() {
 async fn a_lost_datacenter_is_known_after_the_only_other_server_restarts() {
     let specs = ["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 });
     let mut cluster = Cluster::start(&specs).await;
-    let (client, file) =
-        (cluster.agents[0].client(), cluster.agents[0].data_dir().join("wan-lost"));
+    let client = cluster.agents[0].client();
+    let file = cluster.agents[0].data_dir().join("wan-lost");
     let wait_for_file = async |exists: bool| {
         until(timeouts::RECOVERY, &format!("the file exists: {exists}"), async || {
             if file.exists() == exists { Ok(()) } else { Err(String::new()) }

@@ -87,11 +87,13 @@ async fn wait_for_start(client: &Client) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_and_timeline_show_loss_and_recovery() {
     let mut cluster = Cluster::start(&two_datacenters()).await;
-    let (lost, client) = (cluster.servers("dc2")[0], cluster.agents[2].client());
+    let lost = cluster.servers("dc2")[0];
+    let client = cluster.agents[2].client();
     let start = wait_for_start(&client).await;
     wait_for_health(&client, "dc1", "healthy").await;
     let status = wait_for_health(&client, "dc2", "healthy").await;
-    let (dc1, dc2) = (datacenter(&status, "dc1"), datacenter(&status, "dc2"));
+    let dc1 = datacenter(&status, "dc1");
+    let dc2 = datacenter(&status, "dc2");
     assert_eq!((&dc1["Own"], &dc1["Health"]), (&true.into(), &"healthy".into()));
     assert_eq!(dc1["Servers"].as_array().unwrap().len(), 2, "{dc1}");
     assert_eq!((&dc2["Leader"], &dc2["Servers"][0]["Status"]), (&"dc2-s1".into(), &"alive".into()));

@@ -44,7 +44,8 @@ fn every_way_to_a_remote_service_leads_to_its_wan_address() {
 
 async fn run(hosts: Namespaces) {
     let cluster = start(hosts).await;
-    let (caller, remote) = (&cluster.agents[1], &cluster.agents[3]);
+    let caller = &cluster.agents[1];
+    let remote = &cluster.agents[3];
     // "web" has the address of its node; "forwarded" has its own, and another port in the WAN.
     let _services =
         (start_service(remote, WEB_PORT, "web"), start_service(remote, 7001, "forwarded"));
@@ -88,7 +89,8 @@ async fn start(hosts: Namespaces) -> Cluster {
 
 /// Listens at all addresses of the host of an agent.
 fn start_service(agent: &AgentProcess, port: u16, name: &'static str) -> EchoService {
-    let (runtime, addr) = (Handle::current(), SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)));
+    let runtime = Handle::current();
+    let addr = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
     agent
         .namespace
         .as_ref()

@@ -101,7 +101,8 @@ async fn a_rotation_reaches_status_and_watches_and_no_command_prints_its_keys() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn import_copies_intentions_and_gateways_with_their_changes() {
     let (from, to) = tokio::join!(Cluster::start(&SINGLE), Cluster::start(&SINGLE));
-    let (source, target) = (&from.agents[0], &to.agents[0]);
+    let source = &from.agents[0];
+    let target = &to.agents[0];
     active_root(source).await;
     run(source, "intention create -deny * *");
     run(source, "intention create -meta owner=shop web db");

@@ -80,7 +80,8 @@ async fn is_authorized(client: &Client, source: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificates_are_issued_without_the_primary_and_after_a_promotion() {
     let mut cluster = two_datacenters().await;
-    let (primary, client) = (cluster.agents[PRIMARY].client(), cluster.agents[CLIENT].client());
+    let primary = cluster.agents[PRIMARY].client();
+    let client = cluster.agents[CLIENT].client();
     assert_eq!(primary.get("/v1/federation/mesh/ca").await.unwrap().status, StatusCode::NOT_FOUND);
     let old_leaf = leaf(&client, "web").await;
     let old_index = client.get("/v1/agent/connect/ca/leaf/web").await.unwrap().index();
@@ -113,8 +114,10 @@ async fn certificates_are_issued_without_the_primary_and_after_a_promotion() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rebuilt_primary_accepts_the_leaves_of_other_datacenters() {
     let mut cluster = two_datacenters().await;
-    let (primary, client) = (cluster.agents[PRIMARY].client(), cluster.agents[CLIENT].client());
-    let (old_leaf, old_roots) = (leaf(&client, "web").await, client.json(ROOTS).await.unwrap());
+    let primary = cluster.agents[PRIMARY].client();
+    let client = cluster.agents[CLIENT].client();
+    let old_leaf = leaf(&client, "web").await;
+    let old_roots = client.json(ROOTS).await.unwrap();
     cluster.agents[PRIMARY].kill();
     std::fs::remove_dir_all(cluster.agents[PRIMARY].data_dir()).unwrap();
     cluster.run(PRIMARY).await;
@@ -174,8 +177,10 @@ async fn concurrent_intentions_of_one_destination_are_all_stored() {
 async fn a_restored_snapshot_brings_back_the_authority_of_a_lost_cluster() {
     let spec = dc1(1, 0);
     let (lost, new) = tokio::join!(Cluster::start(&spec), Cluster::start(&spec));
-    let (lost, new) = (lost.agents[0].client(), new.agents[0].client());
-    let (old_leaf, early_leaf) = (leaf(&lost, "web").await, leaf(&new, "db").await);
+    let lost = lost.agents[0].client();
+    let new = new.agents[0].client();
+    let old_leaf = leaf(&lost, "web").await;
+    let early_leaf = leaf(&new, "db").await;
     let old_roots = lost.json(ROOTS).await.unwrap();
     let snapshot = lost.get("/v1/snapshot").await.unwrap().body;
     new.put("/v1/snapshot", snapshot.clone()).await.unwrap().ok().unwrap();
@@ -196,7 +201,8 @@ async fn a_restored_snapshot_brings_back_the_authority_of_a_lost_cluster() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lookups_of_proxies_fail_over_and_drains_know_their_connections() {
     let cluster = two_datacenters().await;
-    let (primary, client) = (cluster.agents[PRIMARY].client(), cluster.agents[CLIENT].client());
+    let primary = cluster.agents[PRIMARY].client();
+    let client = cluster.agents[CLIENT].client();
     let proxy = json!({ "Kind": "connect-proxy", "Name": "p", "Port": 1, "Proxy": { "DestinationServiceName": "db" } });
     let gateway = json!({ "Kind": "mesh-gateway", "Name": "edge", "Port": 2 });
     for service in [proxy, gateway] {
@@ -238,7 +244,8 @@ async fn put(client: &Client, path: &str, body: Value) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failover_dns_and_leaves_follow_the_entries_of_gateways() {
     let cluster = two_datacenters().await;
-    let (primary, client) = (cluster.agents[PRIMARY].client(), cluster.agents[CLIENT].client());
+    let primary = cluster.agents[PRIMARY].client();
+    let client = cluster.agents[CLIENT].client();
     let register = "/v1/agent/service/register";
     put(&primary, register, json!({ "Name": "db" })).await;
     put(&primary, register, json!({ "Kind": "terminating-gateway", "Name": "out", "Port": 1 }))

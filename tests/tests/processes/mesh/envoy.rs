@@ -34,7 +34,8 @@ async fn intentions_decide_about_each_request_and_close_denied_connections() {
         envoy.start(agent, 19000, "-sidecar-for=api").await,
         envoy.start(agent, 19001, "-sidecar-for=db").await,
     ];
-    let (api, db) = (Client::new(at(agent, 9191)), at(agent, 9192));
+    let api = Client::new(at(agent, 9191));
+    let db = at(agent, 9192);
     let upstreams = format!("-upstream=api:{} -upstream=db:{db}", at(agent, 9191));
     let _web = ProxyProcess::start(agent, &format!("proxy -service=Web {upstreams}")).await;
     expect(&api, "GET /admin", "200").await;
@@ -165,7 +166,9 @@ async fn failover_and_weights_become_priorities_and_localities_behind_one_gatewa
         set_entry(dc1, "service-resolver", "api", resolver).await;
     };
     resolve(json!({})).await;
-    let (mut services, mut sidecars, mut gateways) = (Vec::new(), Vec::new(), Vec::new());
+    let mut services = Vec::new();
+    let mut sidecars = Vec::new();
+    let mut gateways = Vec::new();
     for (agent, name) in cluster.agents.iter().zip(["dc1", "dc2", "dc3"]) {
         services.push(http_service(at(agent, 7000), name).await);
         add_service(agent, "api", "api", 7000, &[]).await;
@@ -181,8 +184,8 @@ async fn failover_and_weights_become_priorities_and_localities_behind_one_gatewa
         });
     }
     register(dc1, with_sidecar(dc1, "web", "web", 7010, &[("api", 9191)])).await;
-    let (web, client) =
-        (envoy.start(dc1, 19000, "-sidecar-for=web").await, Client::new(at(dc1, 9191)));
+    let web = envoy.start(dc1, 19000, "-sidecar-for=web").await;
+    let client = Client::new(at(dc1, 9191));
     expect_priorities(&web, "all.api", "0 dc1, 1 dc2").await;
     expect_shares(&client, &[("dc1", 100)]).await;
 

@@ -84,7 +84,8 @@ async fn connections_fail_over_through_gateways_and_leave_a_frozen_datacenter(pa
     let mut cluster = plan(&["dc1", "dc2", "dc3"]);
     cluster.agents[0].configure(json!({ "failover": { "datacenters": ["dc2", "dc3"] } }));
     cluster.launch().await;
-    let (mut services, mut proxies) = (Vec::new(), Vec::new());
+    let mut services = Vec::new();
+    let mut proxies = Vec::new();
     for (agent, name) in cluster.agents.iter().zip(["dc1", "dc2", "dc3"]) {
         let program = if name == "dc1" { &pair.source } else { &pair.destination };
         services.push(EchoService::start(at(agent, 7000), name).await);
@@ -98,7 +99,8 @@ async fn connections_fail_over_through_gateways_and_leave_a_frozen_datacenter(pa
     let [dc1, dc2, _] = &cluster.agents[..] else { unreachable!() };
     set_entry(dc1, "proxy-defaults", "global", json!({ "MeshGateway": { "Mode": "local" } })).await;
     put(dc1, "/v1/agent/service/maintenance/g8444?enable=true", Value::Null).await;
-    let (local, remote) = (at(dc1, 9191), at(dc1, 9192));
+    let local = at(dc1, 9191);
+    let remote = at(dc1, 9192);
     add_service(dc1, "web", "web", 7010, &[("db", 9191)]).await;
     let _local = pair.source.sidecar(dc1, "web").await;
     let mut batch = with_sidecar(dc1, "batch", "batch", 7012, &[("db", 9192)]);
@@ -144,7 +146,8 @@ async fn gateways_tell_a_service_with_a_dot_from_a_subset(Pair { source, destina
     let resolver = json!({ "Subsets": { "v1": {} }, "DefaultSubset": "v1" });
     set_entry(dc1, "service-resolver", "api", resolver).await;
     let mut web = with_sidecar(dc1, "web", "web", 7010, &[("api", 9191), ("v1.api", 9192)]);
-    let (mut services, mut sidecars) = (Vec::new(), Vec::new());
+    let mut services = Vec::new();
+    let mut sidecars = Vec::new();
     for (index, (name, port)) in [("api", 7000), ("v1.api", 7002)].into_iter().enumerate() {
         web["Connect"]["SidecarService"]["Proxy"]["Upstreams"][index]["Datacenter"] = "dc2".into();
         services.push(fixture::http_service(at(dc2, port), name).await);
@@ -201,7 +204,8 @@ async fn a_frozen_mesh_gateway_is_left_out_until_it_runs_again(Pair { source, de
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ingress_routes_by_host_to_services_inside_and_outside_the_mesh() {
     let cluster = Cluster::start(&crate::dc1(1, 0)).await;
-    let (agent, ingress) = (&cluster.agents[0], at(&cluster.agents[0], 8080));
+    let agent = &cluster.agents[0];
+    let ingress = at(&cluster.agents[0], 8080);
     let _services = [
         http_service(at(agent, 7000), "a").await,
         http_service(at(agent, 7002), "b").await,
@@ -341,7 +345,8 @@ async fn ingress_needs_an_intention_and_does_not_bypass_proxies_that_its_token_h
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ingress_adds_http2_connections_and_closes_denied_plain_ones() {
     let cluster = Cluster::start(&crate::dc1(1, 0)).await;
-    let (agent, ingress) = (&cluster.agents[0], at(&cluster.agents[0], 8080));
+    let agent = &cluster.agents[0];
+    let ingress = at(&cluster.agents[0], 8080);
     let _feed = serve(at(agent, 7000), async |stream| {
         // The clients never send their bodies.
         let endless =
@@ -375,7 +380,8 @@ async fn ingress_adds_http2_connections_and_closes_denied_plain_ones() {
         .into_iter()
         .chain([("Transfer-Encoding: gzip, chunked", "501")])
     {
-        let (mut stream, mut status) = (TcpStream::connect(ingress).await.unwrap(), [0; 12]);
+        let mut stream = TcpStream::connect(ingress).await.unwrap();
+        let mut status = [0; 12];
         stream
             .write_all(format!("PUT / HTTP/1.1\r\nHost: a\r\n{header}\r\n\r\n").as_bytes())
             .await

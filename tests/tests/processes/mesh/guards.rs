@@ -92,7 +92,8 @@ async fn sidecar_without_a_valid_token_closes_its_port_until_it_has_another_one(
     let flags = format!("db -token-file={}", file.display());
     let _sidecar = pair.destination.sidecar(agent, &flags).await;
     add_service(agent, "shop", "shop", 7010, &[("db", 9191)]).await;
-    let (_shop, db) = (pair.source.sidecar(agent, "shop").await, at(agent, 9191));
+    let _shop = pair.source.sidecar(agent, "shop").await;
+    let db = at(agent, 9191);
     let open = EchoClient::reach(db, "db").await;
 
     assert_eq!(agent.run(&["acl", "token", "delete", "-accessor-id", &accessor]).0, Some(0));
@@ -159,7 +160,8 @@ async fn a_rebuilt_primary_gets_back_its_intentions_and_its_policies_together() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn timeline_and_drains_name_only_services_that_the_token_may_read() {
     let cluster = start(&["dc1", "dc2"], true).await;
-    let (agent, client) = (&cluster.agents[0], cluster.agents[0].client());
+    let agent = &cluster.agents[0];
+    let client = cluster.agents[0].client();
     register(&cluster.agents[1], json!({ "Name": "secret-project", "Port": 1 })).await;
     let rules = r#"service_prefix "" { policy = "deny" } operator = "read""#;
     create(agent, "policy", json!({ "Name": "operator", "Rules": rules })).await;

@@ -107,9 +107,12 @@ async fn both_sidecars_report_the_errors_of_a_service(pair: Pair) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_connection_fails_while_instances_die_freeze_and_stop() {
     let cluster = Cluster::start(&crate::dc1(1, 0)).await;
-    let (agent, upstream) = (&cluster.agents[0], at(&cluster.agents[0], 9191));
+    let agent = &cluster.agents[0];
+    let upstream = at(&cluster.agents[0], 9191);
     let _web = start_web(agent).await;
-    let (mut services, mut proxies, mut open) = (Vec::new(), Vec::new(), Vec::new());
+    let mut services = Vec::new();
+    let mut proxies = Vec::new();
+    let mut open = Vec::new();
     for (name, port) in ["a", "b", "c", "d", "e"].into_iter().zip((7000..).step_by(2)) {
         services.push(EchoService::start(at(agent, port), name).await);
         proxies.push(ProxyProcess::in_front_of(agent, "db", port).await);
@@ -128,7 +131,8 @@ async fn no_connection_fails_while_instances_die_freeze_and_stop() {
     assert_eq!(names, ["e".to_owned()].into());
 
     put(agent, "/v1/agent/service/deregister/db-proxy-7004", Value::Null).await;
-    let (mut stopping, frozen) = (open.remove(3), open.remove(2));
+    let mut stopping = open.remove(3);
+    let frozen = open.remove(2);
     frozen.assert_closed().await;
     stopping.assert_echoes(1).await;
     drop(stopping);
@@ -142,7 +146,8 @@ async fn proxies_continue_without_their_agent_and_follow_it_again(pair: Pair) {
     cluster.agents[1].configure(json!({ "ports": { "dns": -1, "grpc": 8502 } }));
     cluster.launch().await;
     let agent = &cluster.agents[1];
-    let (allowed, denied) = (at(agent, 9191), at(agent, 9192));
+    let allowed = at(agent, 9191);
+    let denied = at(agent, 9192);
     set_intention(agent, "other", "db", "deny").await;
     set_intention(agent, "web", "db", "allow").await;
     let _service = EchoService::start(at(agent, 7000), "db").await;
@@ -176,8 +181,8 @@ async fn wait_for_new_leaf(
     known: &mut BTreeSet<String>,
     check_traffic: impl AsyncFn(),
 ) {
-    let (path, url) =
-        (format!("/v1/agent/connect/ca/leaf/{service}"), format!("https://{}/", at(agent, port)));
+    let path = format!("/v1/agent/connect/ca/leaf/{service}");
+    let url = format!("https://{}/", at(agent, port));
     let leaf = until(2 * timeouts::CHANGE, &format!("{service} has a new leaf"), async || {
         for _ in 0..5 {
             check_traffic().await;
@@ -212,7 +217,8 @@ async fn no_request_fails_while_the_server_restarts_and_the_root_is_replaced(pai
         pair.destination.sidecar(agent, "db").await,
         pair.source.sidecar(agent, "web").await,
     ];
-    let (api, db) = (Client::new(at(agent, 9191)), at(agent, 9192));
+    let api = Client::new(at(agent, 9191));
+    let db = at(agent, 9192);
     expect(&api, "GET /", "200").await;
     let mut open = EchoClient::reach(db, "db").await;
     let assert_served = async || {
@@ -245,7 +251,8 @@ async fn no_request_fails_while_the_server_restarts_and_the_root_is_replaced(pai
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connections_are_limited_and_idle_ones_are_closed() {
     let cluster = Cluster::start(&crate::dc1(1, 0)).await;
-    let (agent, upstream) = (&cluster.agents[0], at(&cluster.agents[0], 9191));
+    let agent = &cluster.agents[0];
+    let upstream = at(&cluster.agents[0], 9191);
     let _service = EchoService::start(at(agent, 7000), "db").await;
     let _db = ProxyProcess::in_front_of(agent, "db", 7000).await;
     let args = format!("proxy -service=web -upstream=db:{upstream}");

@@ -86,7 +86,8 @@ async fn an_access_log_that_cannot_be_written_does_not_hold_up_a_deny(pair: Pair
 }
 
 async fn requests_have_timeouts_and_are_logged(agent: &AgentProcess) {
-    let (api, exposed) = (Client::new(at(agent, API)), Client::new(at(agent, 7100)));
+    let api = Client::new(at(agent, API));
+    let exposed = Client::new(at(agent, 7100));
     expect(&api, "GET /logged", "200 api").await;
     assert_eq!(
         call(&api, "GET /identity X_Forwarded_Client_Cert=admin").await,
@@ -147,7 +148,8 @@ async fn a_long_name_leads_to_a_unix_socket(agent: &AgentProcess, destination: &
 }
 
 async fn a_terminating_gateway_follows_subsets(agent: &AgentProcess, destination: &Program) {
-    let (mut services, mut subsets) = (Vec::new(), json!({}));
+    let mut services = Vec::new();
+    let mut subsets = json!({});
     for (id, port) in [("v1", 7021), ("v2", 7022), ("v3", 7023)] {
         services.push(EchoService::start(at(agent, port), id).await);
         register(agent, json!({ "Name": "billing", "ID": id, "Port": port })).await;

@@ -36,7 +36,8 @@ async fn wait_for_server(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_agents_get_certificates_with_their_tokens() {
     let mut cluster = Cluster::plan(&dc1(1, 1));
-    let (ca_file, ca_key_file) = (cluster.ca_file(), cluster.dir().join("ca-key.pem"));
+    let ca_file = cluster.ca_file();
+    let ca_key_file = cluster.dir().join("ca-key.pem");
     cluster.authority().write(&cluster.dir().join("ca-copy.pem"), &ca_key_file).unwrap();
     let server = &mut cluster.agents[SERVER];
     server.config["tls"]["defaults"]["ca_key_file"] = json!(ca_key_file);

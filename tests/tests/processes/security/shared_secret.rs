@@ -28,7 +28,8 @@ async fn secret_is_changed_and_replaced_by_a_ca_while_agents_run() {
     let [old, new] = [(); 2].map(|()| cluster.agents[0].run(&["keygen"]).1);
     let files: Vec<_> =
         cluster.agents.iter().map(|it| it.config["tls"]["defaults"].clone()).collect();
-    let (ca, secret_file) = (cluster.ca_file(), cluster.dir().join("secret"));
+    let ca = cluster.ca_file();
+    let secret_file = cluster.dir().join("secret");
     fs::write(&secret_file, &old).unwrap();
     for agent in &mut cluster.agents {
         agent.configure(json!({ "tls": { "shared_secret_file": secret_file } }));

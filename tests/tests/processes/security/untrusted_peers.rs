@@ -119,7 +119,8 @@ async fn expired_certificate_is_rejected() {
     let long_ago = WallClock::System.now() - Duration::from_secs(30 * 24 * 3600);
     let subject = CertificateSubject::new(client_identity("dc1-c1"));
     let issued = cluster.authority().issue(&subject, long_ago, 1).unwrap();
-    let (cert, key) = (dir.join("cert.pem"), dir.join("key.pem"));
+    let cert = dir.join("cert.pem");
+    let key = dir.join("key.pem");
     issued.write(&cert, &key).unwrap();
     let files = json!({ "ca_file": cluster.ca_file(), "cert_file": cert, "key_file": key });
     cluster.agents[1].configure(json!({ "tls": { "defaults": files } }));
@@ -164,7 +165,8 @@ async fn wrong_gossip_key_is_replaced_only_with_a_valid_certificate() {
     let dir = cluster.dir().join("foreign");
     std::fs::create_dir_all(&dir).unwrap();
     let foreign = Authority::create("foreign", KeyAlgorithm::EcdsaP256, WallClock::System.now(), 2);
-    let (ca_file, host) = (cluster.ca_file(), cluster.agents[stranger].host);
+    let ca_file = cluster.ca_file();
+    let host = cluster.agents[stranger].host;
     let tls = issue(&foreign.unwrap(), &ca_file, &dir, client_identity("dc1-c2"), host);
     cluster.agents[stranger].configure(json!({ "tls": tls }));
     for index in [trusted, stranger] {

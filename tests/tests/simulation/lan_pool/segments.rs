@@ -167,7 +167,8 @@ async fn partition_segment(seed: u64) -> u64 {
 
     let clients: BTreeSet<IpAddr> = (SERVERS..pools.len()).map(host).collect();
     for datagram in network.packets.captured() {
-        let (from, to) = (&datagram.from.ip(), &datagram.to.ip());
+        let from = &datagram.from.ip();
+        let to = &datagram.to.ip();
         let between_clients = clients.contains(from) && clients.contains(to);
         let same_segment = alpha.contains(from) == alpha.contains(to);
         assert!(!between_clients || same_segment, "{from} sent a packet to {to}");

@@ -22,7 +22,8 @@ fn ping_once(a: &mut RttProber, b: &mut RttProber, now: Duration, rtt: Duration)
 
 #[test]
 fn two_nodes_learn_their_round_trip_time() {
-    let (mut a, mut b) = (RttProber::new(1), RttProber::new(2));
+    let mut a = RttProber::new(1);
+    let mut b = RttProber::new(2);
     for second in 0..60 {
         let now = Duration::from_secs(second);
         assert_eq!(ping_once(&mut a, &mut b, now, 3 * MILLI), ProbeOutcome::CoordinateUpdated);
@@ -33,7 +34,8 @@ fn two_nodes_learn_their_round_trip_time() {
 
 #[test]
 fn a_pong_counts_once_and_only_from_the_pinged_peer() {
-    let (mut a, mut b) = (RttProber::new(1), RttProber::new(2));
+    let mut a = RttProber::new(1);
+    let mut b = RttProber::new(2);
     let now = Duration::ZERO;
     let (_, ping) = a.ping(now, &[addr(2)]).unwrap();
     let ProbeOutcome::Reply(pong) = b.handle_packet(now, addr(1), &ping, || true) else {
@@ -57,7 +59,8 @@ fn a_pong_counts_once_and_only_from_the_pinged_peer() {
 
 #[test]
 fn invalid_coordinates_in_a_pong_are_ignored() {
-    let (mut a, mut b) = (RttProber::new(1), RttProber::new(2));
+    let mut a = RttProber::new(1);
+    let mut b = RttProber::new(2);
     for invalid in [f64::NAN, f64::INFINITY, -1e300, 11.0] {
         let (_, ping) = a.ping(Duration::ZERO, &[addr(2)]).unwrap();
         let outcome = b.handle_packet(Duration::ZERO, addr(1), &ping, || true);
@@ -71,14 +74,16 @@ fn invalid_coordinates_in_a_pong_are_ignored() {
 
 #[test]
 fn pings_from_non_members_are_ignored() {
-    let (mut a, mut b) = (RttProber::new(1), RttProber::new(2));
+    let mut a = RttProber::new(1);
+    let mut b = RttProber::new(2);
     let (_, ping) = a.ping(Duration::ZERO, &[addr(2)]).unwrap();
     assert_eq!(b.handle_packet(Duration::ZERO, addr(9), &ping, || false), ProbeOutcome::Ignored);
 }
 
 #[test]
 fn coordinate_of_another_pool_answers_pings() {
-    let (mut a, mut b) = (RttProber::new(1), RttProber::new(2));
+    let mut a = RttProber::new(1);
+    let mut b = RttProber::new(2);
     for second in 0..20 {
         ping_once(&mut a, &mut b, Duration::from_secs(second), Duration::from_millis(5));
     }
@@ -91,7 +96,8 @@ fn coordinate_of_another_pool_answers_pings() {
 
 #[test]
 fn a_single_outlier_hardly_changes_the_coordinate() {
-    let (mut a, mut b) = (RttProber::new(1), RttProber::new(2));
+    let mut a = RttProber::new(1);
+    let mut b = RttProber::new(2);
     for second in 0..60 {
         ping_once(&mut a, &mut b, Duration::from_secs(second), 3 * MILLI);
     }

@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn several_events_share_a_packet() {
-        let (short, long) = ([1; 100], [2; 1000]);
+        let short = [1; 100];
+        let long = [2; 1000];
         let packets = pack([&short[..], &short, &long, &long, &short].map(record));
         let lens: Vec<usize> = packets.iter().map(Vec::len).collect();
         assert_eq!(lens, [3, 2]);

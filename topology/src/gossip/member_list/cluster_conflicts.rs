@@ -441,7 +441,8 @@ mod tests {
         fn a_name_has_one_cluster_while_its_servers_are_alive(steps in steps()) {
             let mut model = ClusterModel::new();
             for step in steps {
-                let (before, keepers) = (model.clusters(), model.keepers());
+                let before = model.clusters();
+                let keepers = model.keepers();
                 model.step(&step);
                 let after = model.clusters();
                 prop_assert!(after.len() <= 1, "{step:?}: {after:?}");

@@ -34,9 +34,11 @@ fn engine(number: u16, members: u16) -> GossipEngine {
 
 /// Lets a client pull until it is content. Returns the bytes of each request and answer.
 fn exchange(client: &mut GossipEngine, server: &mut GossipEngine, now: Duration) -> Vec<usize> {
-    let (peer, mut lens) = (PeerCredentials { role: NodeRole::Client, node: None }, Vec::new());
+    let peer = PeerCredentials { role: NodeRole::Client, node: None };
+    let mut lens = Vec::new();
     loop {
-        let (request, mut out) = (client.admission_request(), Vec::new());
+        let request = client.admission_request();
+        let mut out = Vec::new();
         let answer = server.admit(now, &peer, &request, &[], &mut Vec::new()).unwrap();
         lens.extend([request.len(), answer.len()]);
         client.handle(now, GossipInput::Sync(answer), &mut out);
@@ -56,7 +58,8 @@ fn equal_lists_are_compared_in_one_packet() {
 
 #[test]
 fn a_restarted_server_is_learned_without_the_list() {
-    let (mut client, mut server) = (engine(1, 1000), engine(0, 1000));
+    let mut client = engine(1, 1000);
+    let mut server = engine(0, 1000);
     let mut restarted = GossipEngine::new(GossipConfig::lan(), member(0), 1 << 20, 1);
     restarted.handle(secs(1.0), GossipInput::Sync(server.export()), &mut Vec::new());
     let lens = exchange(&mut client, &mut restarted, secs(2.0));
@@ -82,7 +85,8 @@ fn a_pull_amid_many_changes_is_repeated_once_after_them() {
 
 #[test]
 fn a_suspect_is_no_longer_asked_when_a_later_process_answers() {
-    let (mut client, mut out) = (engine(1, 100), Vec::new());
+    let mut client = engine(1, 100);
+    let mut out = Vec::new();
     client.handle(secs(1.0), GossipInput::PathDown(addr(0)), &mut out);
     let suspect = SwimIdentity { addr: addr(0), boot: 1 };
     let asks = |client: &mut GossipEngine| {
@@ -101,7 +105,8 @@ fn a_suspect_is_no_longer_asked_when_a_later_process_answers() {
 #[test]
 fn either_side_gets_the_members_that_it_lacks() {
     for (of_client, of_server) in [(2, 1000), (999, 1000), (1000, 999), (1000, 1)] {
-        let (mut client, mut server) = (engine(1, of_client), engine(0, of_server));
+        let mut client = engine(1, of_client);
+        let mut server = engine(0, of_server);
         let lens = exchange(&mut client, &mut server, secs(2.0));
         assert_eq!((client.alive(), server.alive()), (1000, 1000), "{lens:?}");
         if of_server == 999 {
@@ -115,7 +120,8 @@ fn either_side_gets_the_members_that_it_lacks() {
 #[test]
 fn a_list_of_a_version_without_digests_is_answered_with_a_list() {
     let peer = PeerCredentials { role: NodeRole::Client, node: None };
-    let (request, mut server) = (engine(1, 100).export(), engine(0, 200));
+    let request = engine(1, 100).export();
+    let mut server = engine(0, 200);
     let answer = server.admit(secs(2.0), &peer, &request, &[], &mut Vec::new());
     assert_eq!(answer.unwrap(), server.export());
 }

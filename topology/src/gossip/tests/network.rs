@@ -181,7 +181,8 @@ impl GossipNetwork {
     fn call(&mut self, addr: SocketAddr, server: &MemberProfile) {
         let Some(server) = self.engine_in(server.segment(), server.addr) else { return };
         let Some(caller) = self.nodes.get(&addr) else { return };
-        let (introduction, state) = (caller.engine.admission_request(), caller.engine.export());
+        let introduction = caller.engine.admission_request();
+        let state = caller.engine.export();
         let role = caller.engine.member_list.me().member.profile.role;
         let Some(node) = self.nodes.get_mut(&server) else { return };
         if self.config.scope == PoolScope::Wan {
@@ -189,7 +190,8 @@ impl GossipNetwork {
             self.later(addr, CALL_TIME, GossipInput::Sync(peer_state));
             return self.later(server, CALL_TIME, GossipInput::Sync(state));
         }
-        let (run, mut out) = (node.run, Vec::new());
+        let run = node.run;
+        let mut out = Vec::new();
         let peer = PeerCredentials { role, node: None };
         let answer = node.engine.admit(self.now, &peer, &introduction, &[], &mut out);
         if let Ok(answer) = answer {
@@ -361,7 +363,8 @@ impl GossipNetwork {
     pub(super) fn table(&self) -> String {
         let mut text = String::new();
         for (addr, engine) in self.engines().take(20) {
-            let (alive, unknown) = (engine.alive(), engine.member_list.unknown().len());
+            let alive = engine.alive();
+            let unknown = engine.member_list.unknown().len();
             write!(
                 text,
                 "{} at {addr}: {alive} alive, {unknown} unknown;",

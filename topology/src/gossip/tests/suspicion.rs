@@ -30,7 +30,8 @@ fn failed(net: &GossipNetwork) -> Vec<u16> {
 
 #[test]
 fn starved_members_make_no_healthy_one_fail() {
-    let (mut net, mut rng) = (pool(1, 100), SmallRng::seed_from_u64(1));
+    let mut net = pool(1, 100);
+    let mut rng = SmallRng::seed_from_u64(1);
     for _ in 0..6 {
         for starved in 95..100 {
             net.receive_delays.insert(addr(starved), secs(rng.random_range(1.0..15.0)));
@@ -61,7 +62,8 @@ fn among_100_members_a_pause_of_8_seconds_is_no_failure_and_a_crash_is() {
 #[test]
 fn a_member_that_missed_its_suspicion_rejoins_as_soon_as_it_is_marked_as_failed() {
     for config in [GossipConfig::wan(), GossipConfig::lan()] {
-        let (scope, timeout) = (config.scope, config.path_suspicion_timeout);
+        let scope = config.scope;
+        let timeout = config.path_suspicion_timeout;
         let mut net = GossipNetwork::new(config, 1);
         net.populate(3, 0);
         wait_until_converged(&mut net, 60.0);

@@ -88,7 +88,8 @@ impl LocalPeers {
         peer: &NodeName,
         body: Bytes,
     ) -> Option<impl Future<Output = Option<Message>> + Send + 'static + use<>> {
-        let (endpoint, target) = (self.endpoint.clone(), self.peers.get(peer)?.target.clone());
+        let endpoint = self.endpoint.clone();
+        let target = self.peers.get(peer)?.target.clone();
         let peer = peer.clone();
         let request =
             LinkRequest { kind: OBSERVATIONS, deadline: Instant::now() + SEND_TIMEOUT, body };

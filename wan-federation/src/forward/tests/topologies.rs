@@ -65,7 +65,8 @@ impl TopologyCase {
     fn links(&self) -> Links {
         let mut links = Links::new(1, Link::LOOPBACK);
         for (from, to) in (0..self.count()).flat_map(|from| (0..from).map(move |to| (from, to))) {
-            let (hosts, others) = ([addr(from).ip()], [addr(to).ip()]);
+            let hosts = [addr(from).ip()];
+            let others = [addr(to).ip()];
             links.set(&hosts, &others, Link::LOOPBACK.with_latency(self.round_trip(from, to) / 2));
             if !self.is_open(from, to) {
                 links.cut(&hosts, &others);
@@ -147,7 +148,8 @@ impl EnvelopeTransport for SimulatedTransport {
         body: Bytes,
         deadline: Instant,
     ) -> crate::BoxedFuture<Result<Bytes, EnvelopeSendError>> {
-        let (from, target) = (self.from, number(&to.dc));
+        let from = self.from;
+        let target = number(&to.dc);
         let shared = self.shared.clone();
         *shared.sent.lock() += 1;
         let to = to.clone();

@@ -390,7 +390,8 @@ proptest! {
     ) {
         let bounds = FlowLimits { flows: 3, unverified: 2, ..FlowLimits::default() };
         let mut flows = flows_of("dc2-s1", bounds);
-        let (mut now, mut open) = (Duration::ZERO, Vec::new());
+        let mut now = Duration::ZERO;
+        let mut open = Vec::new();
         let mut lens: BTreeMap<SocketAddr, (usize, usize)> = BTreeMap::new();
         for event in events {
             match event {

@@ -45,7 +45,9 @@ fn unknown_health_is_unreachable() {
 
 #[test]
 fn only_current_rows_report_paths() {
-    let (two, three, four) = (dc("dc2"), dc("dc3"), dc("dc4"));
+    let two = dc("dc2");
+    let three = dc("dc3");
+    let four = dc("dc4");
     assert_eq!(matrix(true).reachable_rtt(&two, &three), Some(millis(40)));
     assert_eq!(matrix(true).reachable_rtt(&two, &four), None);
     assert_eq!(matrix(true).reachable_rtt(&three, &two), None);

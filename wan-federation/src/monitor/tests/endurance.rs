@@ -91,7 +91,8 @@ enum FailureMode {
 /// Simulates the loss of a datacenter; returns the detection time of each server in another one.
 fn detection(seed: u64, mode: FailureMode) -> Vec<Duration> {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let (dcs, servers) = (rng.random_range(2..=20), rng.random_range(3..=5));
+    let dcs = rng.random_range(2..=20);
+    let servers = rng.random_range(3..=5);
     let network = Link {
         latency: Duration::from_millis(rng.random_range(10..=300)) / 2,
         jitter: Duration::from_millis(rng.random_range(0..=100)) / 2,
@@ -137,7 +138,9 @@ fn lost_datacenter_is_detected_within_five_seconds() {
                 (0..runs).flat_map(|run| detection(seed * runs + run, mode)).collect();
             all.sort();
             let at = |part: usize| all[(all.len() - 1) * part / 100];
-            let (p50, p99, max) = (at(50), at(99), all[all.len() - 1]);
+            let p50 = at(50);
+            let p99 = at(99);
+            let max = all[all.len() - 1];
             println!("{mode:?}: {} verdicts, p50 {p50:?}, p99 {p99:?}, all {max:?}", all.len());
             assert!(p99 <= DETECTION_P99_MAX, "{mode:?}: {p99:?}");
             assert!(all[0] > TICK, "{mode:?}: faster than possible");

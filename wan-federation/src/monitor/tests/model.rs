@@ -238,7 +238,8 @@ impl SimulatedPath {
         condition: PathCondition,
         network: &mut PathNetwork<'_>,
     ) {
-        let (mut duration, mut round_trips) = (Duration::ZERO, 0);
+        let mut duration = Duration::ZERO;
+        let mut round_trips = 0;
         while round_trips < 3 && duration < DIAL_TIMEOUT {
             match network.ping(from + duration) {
                 Some(pong) => (duration, round_trips) = (pong - from, round_trips + 1),
@@ -336,7 +337,8 @@ impl MonitorSimulation {
 
     pub(super) fn tick(&mut self) {
         self.now += TICK;
-        let (now, rtt) = (self.now, rtt(&self.links));
+        let now = self.now;
+        let rtt = rtt(&self.links);
         let mut messages = Vec::new();
         for (number, observer) in self.observers.iter_mut().enumerate() {
             let isolated = self.isolated.contains(&number);

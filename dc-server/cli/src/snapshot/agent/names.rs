@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn the_saved_snapshot_remains_after_the_clock_was_set_back() {
-        let (future, saved) = (file(name("dc1", T + 9)), file(name("dc1", T)));
+        let future = file(name("dc1", T + 9));
+        let saved = file(name("dc1", T));
         let stored = [future.clone(), saved.clone()];
         assert_eq!(expired("dc1", &stored, &saved, 1), Some(vec![future.name]));
     }

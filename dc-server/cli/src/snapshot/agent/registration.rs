@@ -70,7 +70,8 @@ struct CheckReport {
 
 impl Registration {
     pub(super) fn new(agent: AgentConnection, settings: &Settings) -> Self {
-        let (service, deregister_after) = (settings.service.clone(), settings.deregister_after);
+        let service = settings.service.clone();
+        let deregister_after = settings.deregister_after;
         Self { agent, service, deregister_after, registered: None }
     }
 

@@ -182,7 +182,8 @@ pub(super) async fn find_project(
     let path = fs::canonicalize(path).map_err(|source| error(source.to_string()))?;
     let labels = ["", ".working_dir", ".config_files"]
         .map(|it| format!("{{{{.Label \"{PROJECT_LABEL}{it}\"}}}}"));
-    let (filter, format) = (format!("--filter=label={PROJECT_LABEL}"), labels.join("\t"));
+    let filter = format!("--filter=label={PROJECT_LABEL}");
+    let format = labels.join("\t");
     let listed = docker(["ps", "--all", &filter, "--format", &format]).await?;
     let names: BTreeSet<&str> =
         listed.lines().filter_map(|line| project_of(line, &path)).collect_set();
@@ -200,7 +201,9 @@ pub(super) async fn find_project(
 /// Returns the project of a line with name, directory and files, if it belongs to a path.
 fn project_of<'a>(line: &'a str, path: &Path) -> Option<&'a str> {
     let mut parts = line.split('\t');
-    let (name, dir, files) = (parts.next()?, Path::new(parts.next()?), parts.next()?);
+    let name = parts.next()?;
+    let dir = Path::new(parts.next()?);
+    let files = parts.next()?;
     // Version 1 of Compose keeps the names as they were typed, relative to the shell.
     let files = files.split(',').map(Path::new).flat_map(|file| {
         let beside = file.file_name().filter(|_| file.is_relative()).map(|name| dir.join(name));
@@ -230,7 +233,8 @@ mod tests {
     fn a_project_is_found_by_its_file_or_its_directory() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = temporary.path().canonicalize().unwrap();
-        let (file, other) = (dir.join("a.yml"), dir.join("b.yml"));
+        let file = dir.join("a.yml");
+        let other = dir.join("b.yml");
         for path in [&file, &other] {
             fs::write(path, "").unwrap();
         }

@@ -71,7 +71,8 @@ pub(super) async fn discover(
             }
         }
     }));
-    let (answers, mut notes) = (answers.await, Vec::new());
+    let answers = answers.await;
+    let mut notes = Vec::new();
     for (member, answer) in members.iter_mut().zip(answers) {
         match answer {
             Ok(agent) => member.agent = agent,

@@ -36,7 +36,8 @@ impl LockedProject {
     ) -> Result<Self, ApplicationError> {
         let image = CompanionImage::provide(config.executable).await?;
         let lock = if config.is_dry_run { None } else { Some(lock(&project, &image).await?) };
-        let (all, mut entries) = (JournalEntry::read_all(&project).await?, Vec::new());
+        let all = JournalEntry::read_all(&project).await?;
+        let mut entries = Vec::new();
         if let Some(JournalEntry { fault, .. }) = all.first().filter(|_| config.is_dry_run) {
             return Err(ApplicationError::Project(format!(
                 "\"{fault}\" of another drill is in place: wait for that drill, or run causeway drill clear -project={project}"
@@ -60,7 +61,8 @@ async fn lock(
     project: &str,
     image: &CompanionImage,
 ) -> Result<CompanionConnection, ApplicationError> {
-    let (name, deadline) = (format!("causeway-drill-{project}"), Instant::now() + LOCK_TIMEOUT);
+    let name = format!("causeway-drill-{project}");
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         let error = match CompanionConnection::start(image, CompanionRole::Lock(&name)).await {
             Ok(lock) => return Ok(lock),

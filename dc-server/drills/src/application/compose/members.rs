@@ -65,7 +65,8 @@ impl Member {
                     "the label {DATACENTER_LABEL} of {name}: {error}"
                 ))
             })?;
-            let (id, was_healthy) = (container.id.clone(), false);
+            let id = container.id.clone();
+            let was_healthy = false;
             let origin = Arc::new(ContainerOrigin { id, name: name.clone(), ..Default::default() });
             Ok(Self {
                 name,
@@ -187,7 +188,8 @@ pub(super) fn select(
     selectors: &[NodeSelector],
     leaders: &BTreeMap<Datacenter, String>,
 ) -> Result<BTreeSet<usize>, String> {
-    let (mut inventory, mut labels) = (inventory(members), BTreeSet::new());
+    let mut inventory = inventory(members);
+    let mut labels = BTreeSet::new();
     for selector in selectors {
         let dc = &selector.dc;
         let names = inventory.entry(dc.clone()).or_default();

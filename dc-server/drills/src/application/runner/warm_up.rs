@@ -20,7 +20,8 @@ impl<T: FaultTarget> Runner<'_, T> {
         tasks: &mut JoinSet<()>,
         stop: &CancellationToken,
     ) -> Result<Duration, ApplicationError> {
-        let (mut taken, mut is_told) = (Vec::new(), false);
+        let mut taken = Vec::new();
+        let mut is_told = false;
         for prober in self.probers.clone() {
             let mut series = None;
             while prober.probe.data.is_some() && series.is_none() {

@@ -67,8 +67,10 @@ fn share(
     }
     let shares =
         counts.iter().map(|(there, all)| 100.0 * f64::from(*there) / f64::from(*all.max(&1)));
-    let (lowest, highest) = (shares.clone().fold(100.0, f64::min), shares.fold(0.0, f64::max));
-    let (min, max) = (*limits.share.start(), *limits.share.end());
+    let lowest = shares.clone().fold(100.0, f64::min);
+    let highest = shares.fold(0.0, f64::max);
+    let min = *limits.share.start();
+    let max = *limits.share.end();
     LimitResult {
         what: format!("{} answers its share of the requests of {whose}", limits.answered_by),
         limit: format!("{min} to {max} %"),
@@ -96,7 +98,8 @@ mod tests {
             answered_by: Some(if is_local(number) { &dc1 } else { &dc2 }.clone()),
             has_failed: has_failed(number),
         };
-        let (callers, answered_by) = (dc1.clone(), dc1.clone());
+        let callers = dc1.clone();
+        let answered_by = dc1.clone();
         let limits = CallerLimits {
             time: ms(20_000),
             callers,
@@ -104,8 +107,8 @@ mod tests {
             answered_by,
             share: 40..=60,
         };
-        let (caller_requests, caller_limits) =
-            ((0..200).map(request).collect(), vec![(ms(0), limits)]);
+        let caller_requests = (0..200).map(request).collect();
+        let caller_limits = vec![(ms(0), limits)];
         let history = DrillHistory { caller_requests, caller_limits, ..DrillHistory::default() };
         evaluate(&history).iter().map(|limit| limit.met).collect()
     }

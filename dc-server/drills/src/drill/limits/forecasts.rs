@@ -66,7 +66,8 @@ pub(crate) fn check(history: &DrillHistory) -> ForecastCheck<'_> {
             check.compared += 1;
             let found = datacenters(lookup);
             if !is_right(prediction, forecast.target.as_str(), &found) {
-                let (predicted, found) = (list(&prediction.datacenters), list(&found));
+                let predicted = list(&prediction.datacenters);
+                let found = list(&found);
                 check.mistakes.push(ForecastMistake { fault, lookup, predicted, found });
             }
         }
@@ -127,7 +128,8 @@ mod tests {
         let lookup = |(at, dc): &(u64, &str)| {
             sample::lookup(LookupMethod::Http, *at, sample::instances(&format!("web-1.{dc}")))
         };
-        let (forecasts, lookups) = (vec![forecast], found.iter().map(lookup).collect());
+        let forecasts = vec![forecast];
+        let lookups = found.iter().map(lookup).collect();
         evaluate(&DrillHistory { forecasts, lookups, ..sample::history() })
     }
 

@@ -17,11 +17,13 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
     if by_lock.is_empty() {
         return Vec::new();
     }
-    let (mut shared, mut disordered) = (Vec::new(), Vec::new());
+    let mut shared = Vec::new();
+    let mut disordered = Vec::new();
     for holdings in by_lock.values_mut() {
         holdings.sort_by_key(|holding| holding.start);
         for pair in holdings.windows(2) {
-            let (former, next) = (pair[0], pair[1]);
+            let former = pair[0];
+            let next = pair[1];
             let same_session = former.session == next.session;
             if !same_session && next.start < former.end {
                 let overlap = (former.end - next.start).as_secs_f64();
@@ -96,7 +98,8 @@ mod tests {
 
     #[test]
     fn successive_holders_meet_all_limits() {
-        let (one, mut resumed) = (sample::lock("a", 7, 0..12), sample::lock("a", 7, 13..15));
+        let one = sample::lock("a", 7, 0..12);
+        let mut resumed = sample::lock("a", 7, 13..15);
         assert!(exceeded(vec![sample::lock("b", 9, 20..21), one.clone()]).is_empty());
         assert!(exceeded(vec![one.clone(), resumed.clone()]).is_empty());
         resumed.fence = 8;

@@ -65,7 +65,8 @@ fn steps(history: &DrillHistory) -> LimitResult {
         let step_max = STEP_MAX + 100.0 / labels.len() as f64;
         if (part - known).abs() > step_max {
             let at = history.seconds_since_fault(lookup.start);
-            let (service, via) = (&lookup.service, &lookup.via.label);
+            let service = &lookup.service;
+            let via = &lookup.via.label;
             jumps.push(format!("{service} via {via} at {at:.1} s: {known:.0} to {part:.0} %"));
         }
     }

@@ -61,7 +61,8 @@ fn outage(history: &DrillHistory) -> Option<LimitResult> {
 }
 
 fn no_unaffected_failures(history: &DrillHistory) -> LimitResult {
-    let (mut failed, mut count) = (Vec::new(), 0);
+    let mut failed = Vec::new();
+    let mut count = 0;
     for ProxyClientHistory { route, calls } in &history.proxy_clients {
         for call in calls.iter().filter(|_| route.is_allowed) {
             count += 1;
@@ -80,13 +81,15 @@ fn no_unaffected_failures(history: &DrillHistory) -> LimitResult {
 }
 
 fn no_denied_responses(history: &DrillHistory) -> LimitResult {
-    let (mut reached, mut count) = (Vec::new(), 0);
+    let mut reached = Vec::new();
+    let mut count = 0;
     for ProxyClientHistory { route, calls } in &history.proxy_clients {
         for call in calls.iter().filter(|_| !route.is_allowed) {
             count += 1;
             let Ok(identity) = &call.result else { continue };
             let at = history.seconds_since_fault(call.start);
-            let (instance, dc) = (&identity.instance, &identity.datacenter);
+            let instance = &identity.instance;
+            let dc = &identity.datacenter;
             reached.push(format!("{} reached {instance}.{dc} at {at:.1} s", route.sidecar));
         }
     }
@@ -120,7 +123,8 @@ mod tests {
             addr: ([127, 0, 0, 1], 10001).into(),
             is_allowed: true,
         };
-        let (service, instance) = ("api".to_owned(), "api-1".to_owned());
+        let service = "api".to_owned();
+        let instance = "api-1".to_owned();
         let identity = ServiceIdentity { datacenter: to.parse().unwrap(), service, instance };
         let calls = (0..23).map(|second| ProxyCall {
             start: ms(second * 1000),

@@ -53,7 +53,8 @@ impl DrillRunner<'_> {
         });
         let Some(target) = target.filter(|_| is_settled) else { return };
         let predictions = self.predictions(&target).await;
-        let (fault, now) = (self.faults.len(), self.start.elapsed());
+        let fault = self.faults.len();
+        let now = self.start.elapsed();
         self.forecasts.push(RecordedForecast::new(target, fault, now, predictions));
     }
 

@@ -43,7 +43,9 @@ impl KeyClient {
         to: Datacenter,
         number: usize,
     ) -> Self {
-        let (sent, last_own, operations) = (number, None, Vec::new());
+        let sent = number;
+        let last_own = None;
+        let operations = Vec::new();
         Self { context: desk, agents: entries, to, number, sent, last_own, operations }
     }
 

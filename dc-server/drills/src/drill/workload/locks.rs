@@ -164,7 +164,10 @@ impl LockClient {
 
     /// Waits for a change of the lock for a short time. Returns whether no other client holds it.
     async fn wait_until_free(&mut self) -> bool {
-        let (key, dc, index, wait) = (self.key, &self.dc, self.index, QUERY_WAIT.as_secs());
+        let key = self.key;
+        let dc = &self.dc;
+        let index = self.index;
+        let wait = QUERY_WAIT.as_secs();
         let path = format!("/v1/kv/{key}?dc={dc}&index={index}&wait={wait}s");
         let sent = self.now();
         let answer = self.context.http.get(self.via.http, &path, ANSWER_TIMEOUT).await;
@@ -183,10 +186,13 @@ impl LockClient {
 
     async fn acquire(&mut self) {
         let Some(LockSession { id, renewed }) = &self.session else { return };
-        let (session, renewed, sent) = (id.clone(), *renewed, self.now());
+        let session = id.clone();
+        let renewed = *renewed;
+        let sent = self.now();
         let path = format!("kv/{}?acquire={session}&", self.key);
         let Ok(answer) = self.put(&path, self.via.label.clone()).await else { return };
-        let (start, end) = (self.now(), renewed + SESSION_TTL);
+        let start = self.now();
+        let end = renewed + SESSION_TTL;
         if !answer.status.is_success() || answer.text() != "true" || start >= end {
             return;
         }
@@ -218,7 +224,9 @@ impl LockClient {
             Ok(answer) => error_outcome(answer),
             Err(error) => transport_outcome(error),
         };
-        let (via, to, key) = (self.via.clone(), self.dc.clone(), self.key.into());
+        let via = self.via.clone();
+        let to = self.dc.clone();
+        let key = self.key.into();
         requests.push(RecordedOperation {
             via,
             to,

@@ -36,8 +36,10 @@ pub(super) fn start(
             if method == LookupMethod::Dns && (via.dns.is_none() || known.is_empty()) {
                 continue;
             }
-            let (context, via, service, known) =
-                (context.clone(), via.clone(), service.clone(), known.clone());
+            let context = context.clone();
+            let via = via.clone();
+            let service = service.clone();
+            let known = known.clone();
             clients.spawn(LookupClient { context, via, service, method, known }.run());
         }
     }
@@ -64,7 +66,9 @@ impl LookupClient {
             };
             let result = result.unwrap_or_else(LookupResult::Failed);
             let end = self.context.start.elapsed();
-            let (via, service, method) = (self.via.clone(), self.service.clone(), self.method);
+            let via = self.via.clone();
+            let service = self.service.clone();
+            let method = self.method;
             let lookup = ServiceLookup { via, service, method, start, end, result };
             self.context.live.record_lookup(&lookup);
             lookups.push(lookup);

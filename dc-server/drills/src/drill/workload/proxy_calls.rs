@@ -40,7 +40,8 @@ pub(super) fn start(
 async fn run(mut context: ClientContext, http: HttpClient, route: UpstreamRoute) -> DrillHistory {
     let mut tick = ticker(if route.is_allowed { CALL_INTERVAL } else { DENIED_CALL_INTERVAL });
     let start = context.start;
-    let (mut running, mut calls) = (FuturesUnordered::new(), Vec::new());
+    let mut running = FuturesUnordered::new();
+    let mut calls = Vec::new();
     loop {
         tokio::select! {
             biased;

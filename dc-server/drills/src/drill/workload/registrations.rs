@@ -43,7 +43,9 @@ pub(super) async fn run(
             // Retried with the next tick.
             _ => registered.push_front(id.clone()),
         }
-        let (end, age, to) = (context.start.elapsed(), Duration::ZERO, via.dc.clone());
+        let end = context.start.elapsed();
+        let age = Duration::ZERO;
+        let to = via.dc.clone();
         let operation =
             RecordedOperation { via: via.clone(), to, kind, key: id, start, end, age, outcome };
         context.live.record_request(&operation);

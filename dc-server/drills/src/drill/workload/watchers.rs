@@ -92,7 +92,8 @@ async fn watch(
     dc: Datacenter,
     announced: watch::Receiver<Option<u64>>,
 ) -> DrillHistory {
-    let (mut index, mut seen) = (0, 0);
+    let mut index = 0;
+    let mut seen = 0;
     let mut deadline = None;
     loop {
         let last = *announced.borrow();

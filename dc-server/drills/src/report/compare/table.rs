@@ -48,7 +48,8 @@ fn drill(page: &mut TextPage, change: &DrillComparison) {
     page.row(&[(10, TextStyle::Faint, "before"), (10, TextStyle::Faint, "after")]);
     let (met, changed): (Vec<_>, Vec<_>) = limits.iter().partition(|limit| always_met(limit));
     for limit in changed {
-        let (before, after) = (result_label(&limit.before), result_label(&limit.after));
+        let before = result_label(&limit.before);
+        let after = result_label(&limit.after);
         page.row(&[
             (10, before.0, before.1),
             (10, after.0, after.1),

@@ -48,7 +48,8 @@ fn regressions_come_first() {
 #[test]
 fn repeated_runs_use_median_figures_and_worst_limits() {
     let runs = |values: [f64; 3]| values.map(|value| with(&[("detection_seconds", value)]));
-    let (mut before, after) = (runs([1.0, 9.0, 2.0]), runs([4.0, 1.0, 3.0]));
+    let mut before = runs([1.0, 9.0, 2.0]);
+    let after = runs([4.0, 1.0, 3.0]);
     before.iter_mut().for_each(|run| run.limits[1].met = true);
     let comparison = compare(&before, &after);
     let [change] = comparison.drills.as_slice() else { panic!("{comparison:?}") };

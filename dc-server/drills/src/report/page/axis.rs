@@ -65,7 +65,8 @@ impl Axis {
         let length = self.to - self.from;
         let distance = MARK_INTERVALS.into_iter().find(|distance| length / distance <= MARKS_MAX);
         let distance = distance.unwrap_or(length / MARKS_MAX);
-        let (first, last) = ((self.from / distance).ceil(), (self.to / distance).floor());
+        let first = (self.from / distance).ceil();
+        let last = (self.to / distance).floor();
         let count = (last - first) as usize + 1;
         (0..count).map(|i| (first + i as f64) * distance).collect()
     }

@@ -26,7 +26,8 @@ pub(super) fn columns(
     let mut path = String::new();
     let mut open = false;
     for ((from, to), height) in buckets.ranges().zip(heights) {
-        let (left, right) = (axis.x(from as f64), axis.x(to as f64));
+        let left = axis.x(from as f64);
+        let right = axis.x(to as f64);
         let Some(height) = height else {
             path.push_str(if open { "V100Z" } else { "" });
             open = false;
@@ -51,7 +52,8 @@ pub(super) fn line(
     let mut path = String::new();
     let mut open = false;
     for ((from, to), height) in buckets.ranges().zip(heights) {
-        let (left, right) = (axis.x(from as f64), axis.x(to as f64));
+        let left = axis.x(from as f64);
+        let right = axis.x(to as f64);
         if let Some(height) = height {
             let y = HEIGHT - height.clamp(0.0, HEIGHT);
             let _ = if open {

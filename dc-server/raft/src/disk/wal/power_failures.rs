@@ -87,7 +87,8 @@ impl LogSimulation {
 
     /// Returns whether the flush succeeded.
     fn flush(&mut self, log: &mut impl Wal) -> bool {
-        let (directory, (reply, flushed)) = (self.directory.clone(), mpsc::channel());
+        let directory = self.directory.clone();
+        let (reply, flushed) = mpsc::channel();
         let result = log.flush(Box::new(move |result| {
             directory.complete(directory.operations());
             reply.send(result).unwrap();

@@ -95,7 +95,9 @@ fn parse_token_ttl(value: &Value) -> Result<Option<Duration>, String> {
     if ttl.is_zero() {
         return Ok(None);
     }
-    let (given, min, max) = (ttl, TOKEN_TTL_MIN, TOKEN_TTL_MAX);
+    let given = ttl;
+    let min = TOKEN_TTL_MIN;
+    let max = TOKEN_TTL_MAX;
     let [given, min, max] = [given, min, max].map(duration::format);
     match ttl {
         ttl if ttl > TOKEN_TTL_MAX => Err(format!("MaxTokenTTL {given} cannot be more than {max}")),

@@ -108,7 +108,8 @@ impl BindingRule {
         let variable = record["BindVars"]["Name"].as_str().filter(|name| !name.is_empty());
         let variable = variable.map(NameTemplate::parse).transpose();
         let variable = variable.map_err(|reason| format!("BindVars.Name: {reason}"))?;
-        let (id, selector) = (text("ID").to_owned(), text("Selector").to_owned());
+        let id = text("ID").to_owned();
+        let selector = text("Selector").to_owned();
         Ok(Self { id, selector, kind, name, variable })
     }
 

@@ -19,7 +19,8 @@ impl NameTemplate {
         let mut parts = Vec::new();
         let mut rest = text;
         while let Some(start) = rest.find("${") {
-            let (before, after) = (&rest[..start], &rest[start + 2..]);
+            let before = &rest[..start];
+            let after = &rest[start + 2..];
             if let Some(before) = before.strip_suffix('$') {
                 parts.push(Part::Text(format!("{before}${{")));
                 rest = after;

@@ -36,7 +36,8 @@ pub(super) fn check_certificates(text: &str) -> Result<(), String> {
 fn from_info(info: &SubjectPublicKeyInfo<'_>) -> Option<DecodingKey> {
     /// Length of an uncompressed point on P-256 and P-384.
     const POINT_LENS: [usize; 2] = [65, 97];
-    let (algorithm, key) = (&info.algorithm.algorithm, &info.subject_public_key.data);
+    let algorithm = &info.algorithm.algorithm;
+    let key = &info.subject_public_key.data;
     if *algorithm == OID_PKCS1_RSAENCRYPTION {
         Some(DecodingKey::from_rsa_der(key))
     } else if *algorithm == OID_KEY_TYPE_EC_PUBLIC_KEY && POINT_LENS.contains(&key.len()) {

@@ -118,7 +118,8 @@ fn secrets_are_shown_to_their_holder_and_to_those_who_may_change_tokens() {
 #[test]
 fn expired_tokens_are_not_returned() {
     let state = state();
-    let (token, now_ms) = (&Secret::new("s3cret"), 1_700_000_060_000);
+    let token = &Secret::new("s3cret");
+    let now_ms = 1_700_000_060_000;
     let cx = ReadContext { token, sees_secrets: true, now_ms, dc: None };
     let read = |select| answer(state.acl(), &read(AclKind::Token, select), cx);
     assert_eq!(read(AclSelect::Id("t".into())), Ok(None));

@@ -27,12 +27,14 @@ impl TestDatacenter {
 
     fn context(&self) -> WriteContext<'_> {
         static NONE: std::sync::LazyLock<Secret> = std::sync::LazyLock::new(Secret::default);
-        let (acl, is_primary) = (self.state.acl(), self.is_primary);
+        let acl = self.state.acl();
+        let is_primary = self.is_primary;
         WriteContext { acl, is_primary, token: &NONE, now_ms: NOW_MS }
     }
 
     fn prepare(&mut self, change: &AclWrite) -> Result<Prepared, RpcError> {
-        let (acl, is_primary) = (self.state.acl(), self.is_primary);
+        let acl = self.state.acl();
+        let is_primary = self.is_primary;
         let cx = WriteContext { acl, is_primary, token: &Secret::default(), now_ms: NOW_MS };
         prepare(change, cx, &mut self.random)
     }
@@ -129,7 +131,9 @@ fn records_are_created_changed_and_deleted() {
 fn imported_records_keep_their_ids_and_secrets() {
     let mut dc = TestDatacenter::new(true);
     let id = |digit: char| TAKEN_ID.replace('6', &digit.to_string());
-    let (policy, role, token) = (id('1'), id('2'), id('3'));
+    let policy = id('1');
+    let role = id('2');
+    let token = id('3');
     let method = AclDefinition::from_stored(
         "acl-auth-method".into(),
         "jwt".into(),
@@ -337,7 +341,8 @@ fn the_token_of_the_request_is_deleted_only_by_a_logout() {
 #[test]
 fn an_agent_gets_the_same_token_again() {
     let mut dc = TestDatacenter::new(false);
-    let (node, home) = (Text::from("n1"), "dc2".parse().unwrap());
+    let node = Text::from("n1");
+    let home = "dc2".parse().unwrap();
     let mut random = StdRng::seed_from_u64(4);
     let first = prepare_agent_token(&node, &home, dc.context(), &mut random);
     let Ok(Prepared::Write(op)) = first else { panic!("{first:?}") };
@@ -350,7 +355,8 @@ fn an_agent_gets_the_same_token_again() {
 
 #[tokio::test]
 async fn bootstrap_is_repeated_only_with_the_reset_index_on_the_leaders_disk() {
-    let (mut dc, dir) = (TestDatacenter::new(true), tempfile::tempdir().unwrap());
+    let mut dc = TestDatacenter::new(true);
+    let dir = tempfile::tempdir().unwrap();
     let mut random = StdRng::seed_from_u64(5);
     let secret = "45a3bd52-07c7-47a4-52fd-0745e0cfe967";
     let body = json!({ "BootstrapSecret": secret }).to_string();

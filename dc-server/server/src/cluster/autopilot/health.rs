@@ -217,7 +217,8 @@ mod tests {
 
     #[test]
     fn a_live_server_that_stores_nothing_is_stalled() {
-        let (now, alive) = (Instant::now(), MemberStatus::Alive);
+        let now = Instant::now();
+        let alive = MemberStatus::Alive;
         let stalled = |first, second, status| {
             let with = |third| [server(1, 0, 0), server(2, 0, 0), third];
             let before = observe(None, with(first), status, now);

@@ -77,13 +77,20 @@ pub fn candidates(
                 || (is_dead(id, settings, leader, pool) && !responds)
                 || pool.get(&id).is_some_and(|server| server.read_replica)
         };
-        let status = match peers.voters.contains(&id) {
-            true if id == leader.id => Candidacy::Leader,
-            true if is_unwanted() => Candidacy::Unwanted,
-            true => Candidacy::Voter,
-            false if node.site.is_none() || !is_stable => return None,
-            false if node.is_witness => Candidacy::SpareWitness,
-            false => Candidacy::Spare,
+        let status = if peers.voters.contains(&id) {
+            if id == leader.id {
+                Candidacy::Leader
+            } else if is_unwanted() {
+                Candidacy::Unwanted
+            } else {
+                Candidacy::Voter
+            }
+        } else if node.site.is_none() || !is_stable {
+            return None;
+        } else if node.is_witness {
+            Candidacy::SpareWitness
+        } else {
+            Candidacy::Spare
         };
         Some(Candidate { id, site: node.site.clone(), status, responds, is_stable })
     };
@@ -102,7 +109,8 @@ pub fn is_guarded(candidates: &[Candidate], removed: u64) -> bool {
         let voters = candidates.iter().filter(|it| it.votes() && Some(it.id) != except);
         voters.map(|it| &it.site).collect_set()
     };
-    let (before, after) = (sites(None), sites(Some(removed)));
+    let before = sites(None);
+    let after = sites(Some(removed));
     is_stretched(candidates) || (!before.contains(&None) && !after.is_empty() && after != before)
 }
 

@@ -208,7 +208,8 @@ impl ClusterSearch {
 /// Returns the addresses of all names, and the names that could not be resolved in time.
 async fn resolve_names(names: &[String], port: u16) -> (BTreeSet<SocketAddr>, Vec<String>) {
     let lookups = names.iter().map(|name| timeout(ASK_TIMEOUT, resolve(name, port)));
-    let (mut found, mut unresolved) = (BTreeSet::new(), Vec::new());
+    let mut found = BTreeSet::new();
+    let mut unresolved = Vec::new();
     for (name, addrs) in names.iter().zip(join_all(lookups).await) {
         match addrs {
             Ok(Ok(addrs)) => found.extend(addrs),
@@ -259,7 +260,8 @@ mod tests {
 
     #[test]
     fn servers_of_earlier_versions_tell_whether_they_belong_to_a_cluster() {
-        let (dc, name) = ("dc1".parse().unwrap(), "s1".parse().unwrap());
+        let dc = "dc1".parse().unwrap();
+        let name = "s1".parse().unwrap();
         let addr = SocketAddr::from(([10, 0, 0, 1], 8300));
         let member = LinkTarget::server(&dc, &name, addr);
         let rejected = |message: &str| {

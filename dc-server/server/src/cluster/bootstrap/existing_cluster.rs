@@ -47,7 +47,8 @@ impl ClusterServer {
             MemberStatus::Failed => false,
             MemberStatus::Left => return None,
         };
-        let (name, addr) = (profile.name.clone(), profile.link?);
+        let name = profile.name.clone();
+        let addr = profile.link?;
         Some(Self { name, addr, cluster: profile.cluster()?.to_owned(), is_alive })
     }
 }

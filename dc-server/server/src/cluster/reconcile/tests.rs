@@ -212,7 +212,8 @@ fn agents_have_time_to_join_after_a_restore() {
 #[test]
 fn a_server_that_responds_in_raft_has_time_to_refute_its_failure() {
     let failed = member(2, NodeRole::Server, MemberStatus::Failed);
-    let (name, addr) = (failed.profile.name.clone(), failed.profile.addr);
+    let name = failed.profile.name.clone();
+    let addr = failed.profile.addr;
     let peer = |responsive| RaftServer {
         id: failed.profile.id.raft_id(),
         name: name.clone(),

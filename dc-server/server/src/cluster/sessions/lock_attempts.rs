@@ -72,7 +72,8 @@ mod tests {
     use super::*;
 
     fn lock(verb: LockVerb, key: &str) -> Operation {
-        let (key, session) = (key.to_owned(), "s".into());
+        let key = key.to_owned();
+        let session = "s".into();
         Operation::Write(RecordWrite::KvLock(KvLock {
             verb,
             key,
@@ -84,7 +85,8 @@ mod tests {
 
     #[test]
     fn attempts_wait_for_the_first_one_and_then_continue_together() {
-        let (attempts, acquire) = (LockAttempts::default(), lock(LockVerb::Acquire, "a"));
+        let attempts = LockAttempts::default();
+        let acquire = lock(LockVerb::Acquire, "a");
         let first = attempts.begin(&acquire).now_or_never().unwrap();
         assert!(first.is_some());
         let mut others = [(); 2].map(|()| Box::pin(attempts.begin(&acquire)));
@@ -99,7 +101,8 @@ mod tests {
 
     #[test]
     fn other_keys_and_operations_do_not_wait() {
-        let (attempts, acquire) = (LockAttempts::default(), lock(LockVerb::Acquire, "a"));
+        let attempts = LockAttempts::default();
+        let acquire = lock(LockVerb::Acquire, "a");
         let _first = attempts.begin(&acquire).now_or_never().unwrap();
         assert!(attempts.begin(&lock(LockVerb::Release, "a")).now_or_never().unwrap().is_none());
         assert!(attempts.begin(&lock(LockVerb::Acquire, "b")).now_or_never().unwrap().is_some());

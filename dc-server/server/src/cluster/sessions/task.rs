@@ -55,7 +55,8 @@ struct SessionExpiry {
 /// Returns the handle for renewals, and the task that ends sessions.
 pub fn start(raft: Raft) -> (SessionRenewal, impl Future<Output = ()> + Send + 'static) {
     let start = Instant::now();
-    let (timers, metrics) = (Mutex::default(), SessionMetrics::resolve());
+    let timers = Mutex::default();
+    let metrics = SessionMetrics::resolve();
     let renewal = SessionRenewal(Arc::new(SharedTimers { start, timers, metrics }));
     let expiry = SessionExpiry {
         raft,

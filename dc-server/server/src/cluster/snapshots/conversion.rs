@@ -182,7 +182,8 @@ impl Snapshots {
         }
         info!(records = ?report.converted, "converted a snapshot of Consul");
         if !report.skipped.is_empty() {
-            let (skipped, notes) = (&report.skipped, &report.notes);
+            let skipped = &report.skipped;
+            let notes = &report.notes;
             warn!(?skipped, ?notes, "records of Consul will not be restored");
         }
         let encoder = SnapshotEncoder::new(snapshot.state, ());

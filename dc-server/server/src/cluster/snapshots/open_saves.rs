@@ -160,7 +160,8 @@ mod tests {
     async fn the_parts_of_a_snapshot_are_complete_and_can_be_repeated() {
         let saves = OpenSaves::default();
         let id = saves.begin(source()).unwrap();
-        let (mut decoder, mut number) = (SnapshotDecoder::default(), 0);
+        let mut decoder = SnapshotDecoder::default();
+        let mut number = 0;
         loop {
             let (data, more) = saves.part(id, number).unwrap();
             assert_eq!(saves.part(id, number), Ok((data.clone(), more)));

@@ -64,7 +64,8 @@ impl AclEngine {
         view: StateView,
         clock: WallClock,
     ) -> Arc<Self> {
-        let (resolved, unrestricted) = (ArcSwap::default(), Authorizer::unrestricted());
+        let resolved = ArcSwap::default();
+        let unrestricted = Authorizer::unrestricted();
         Arc::new(Self { settings, home, view, clock, resolved, unrestricted })
     }
 
@@ -123,7 +124,8 @@ impl AclEngine {
         secret: &Secret,
         dc: &Datacenter,
     ) -> Option<TokenPermissions> {
-        let (anonymous, now_ms) = (Secret::default(), self.now_ms());
+        let anonymous = Secret::default();
+        let now_ms = self.now_ms();
         let mut found = state.acl().resolve(secret, dc, now_ms);
         if *dc != self.home && found.as_ref().is_some_and(|found| found.info.is_local) {
             found = state.acl().resolve(&anonymous, dc, now_ms);

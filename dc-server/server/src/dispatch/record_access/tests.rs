@@ -169,10 +169,12 @@ fn destroying_a_session_requires_its_node() {
 #[test]
 fn a_transaction_requires_the_keys_that_it_locks() {
     let lock = |verb| {
-        let (key, session) = ("k".to_owned(), "s1".into());
+        let key = "k".to_owned();
+        let session = "s1".into();
         TxnOp::Lock(KvLock { verb, key, session, value: Default::default(), flags: 0 })
     };
-    let (state, ops) = (state(), [LockVerb::Acquire, LockVerb::Release, LockVerb::Check].map(lock));
+    let state = state();
+    let ops = [LockVerb::Acquire, LockVerb::Release, LockVerb::Check].map(lock);
     let denied =
         check_txn(&token("key:other"), &AclSettings::default(), state.catalog(), &ops).unwrap_err();
     assert_eq!(denied.failures.len(), 3);
@@ -183,7 +185,8 @@ fn a_transaction_requires_the_keys_that_it_locks() {
 }
 
 fn kv(verb: KvVerb, key: &str) -> TxnOp {
-    let (key, value) = (key.to_owned(), bytes::Bytes::new());
+    let key = key.to_owned();
+    let value = bytes::Bytes::new();
     TxnOp::Kv(KvOp { verb, key, value, flags: 0, index: 0 })
 }
 
@@ -224,7 +227,8 @@ fn transactions_report_every_denied_operation() {
 
 #[test]
 fn reading_a_tree_requires_the_list_permission_if_configured() {
-    let (state, ops) = (state(), [kv(KvVerb::Get, "a"), kv(KvVerb::GetTree, "a")]);
+    let state = state();
+    let ops = [kv(KvVerb::Get, "a"), kv(KvVerb::GetTree, "a")];
     let mut rules = RuleSet::default();
     rules.add(Resource::Key, RuleName::Exact("a".into()), Rule::Read);
     let info = TokenInfo { accessor: "a1".into(), expires_ms: None, is_local: false };

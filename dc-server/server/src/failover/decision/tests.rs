@@ -187,7 +187,8 @@ proptest! {
             let health = if *is_lost { DatacenterHealth::Lost } else { dc.health };
             DatacenterView { name: dc.name.clone(), health, state: dc.state.clone().filter(|_| *has_mirror) }
         });
-        let (state, policy) = (complete.datacenters()[0].state.clone().unwrap(), Some(Arc::default()));
+        let state = complete.datacenters()[0].state.clone().unwrap();
+        let policy = Some(Arc::default());
         let (found, reason) = answer(&FederationView::new(dc(1), state, policy, known), &web());
         let lacks_mirror = others.iter().any(|(_, is_lost, has_mirror)| !is_lost && !has_mirror);
         prop_assert_eq!(reason == Reason::NoMirror, found.is_empty() && lacks_mirror);

@@ -108,8 +108,8 @@ mod tests {
 
     /// dc2 is drained, dc1 takes over, and dc3 is large. Returns whether each shortage is a collapse.
     fn update(watch: &mut ReceiverWatch, healthy: usize, total: usize) -> Vec<bool> {
-        let (web, dcs) =
-            (FoldedKey::from("web"), ["dc1", "dc2", "dc3"].map(|it| it.parse().unwrap()));
+        let web = FoldedKey::from("web");
+        let dcs = ["dc1", "dc2", "dc3"].map(|it| it.parse().unwrap());
         watch.receivers.insert(web.clone(), BTreeSet::from([Datacenter::clone(&dcs[0])]));
         let counts = [(healthy, total), (10, 10), (100, 100)]
             .map(|(healthy, total)| InstanceCount { healthy, total, ..InstanceCount::default() });

@@ -54,7 +54,9 @@ fn a_resolver_defines_targets_and_hold_down() {
     let failover =
         json!({ "*": { "Datacenters": ["dc2", "dc1", "dc3"], "MinHealthy": 2, "HoldDown": "5s" } });
     let entry = resolver(json!({ "Failover": failover }));
-    let (all, default, home) = ([entry], FailoverPolicy::default(), "dc1".parse().unwrap());
+    let all = [entry];
+    let default = FailoverPolicy::default();
+    let home = "dc1".parse().unwrap();
     // The local datacenter is the one that failed.
     assert_eq!(targets(&all, Some(&default)), ["/web/", "dc2/web/", "dc3/web/"]);
     let planned =
@@ -77,7 +79,8 @@ fn targets_can_be_services_subsets_and_datacenters() {
             { "Datacenter": "dc2" },
         ] } },
     }));
-    let (v1, v2) = ("Service.Meta.version == v1", "Service.Meta.version == v2");
+    let v1 = "Service.Meta.version == v1";
+    let v2 = "Service.Meta.version == v2";
     let expected = [
         format!("/web/{v1}"),
         format!("/web/{v2}"),
@@ -104,7 +107,8 @@ fn redirects_are_followed_to_the_end() {
 #[test]
 fn a_lookup_is_converted_for_the_target() {
     let selection = Selection { filter: "Service.Port == 1".into(), ..Selection::default() };
-    let (dc, service) = (Some("dc2".parse().unwrap()), Text::from("b"));
+    let dc = Some("dc2".parse().unwrap());
+    let service = Text::from("b");
     let target = FailoverTarget { dc, service, selection, only_passing: false };
     let mut request = target.count_lookup(None);
     request.selection.filter = "Node.Node == n".into();

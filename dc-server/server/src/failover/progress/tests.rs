@@ -36,7 +36,8 @@ impl Timeline {
 
     fn advance(&mut self, now: u64, statuses: &[TargetStatus]) -> Vec<u8> {
         self.statuses = statuses.to_vec();
-        let (candidates, now) = (self.candidates(), Duration::from_secs(now));
+        let candidates = self.candidates();
+        let now = Duration::from_secs(now);
         self.stored = advance(&self.policy, &candidates, &mut self.memory, now);
         let statuses = Vec::from_iter(self.candidates().iter().map(|it| it.status));
         divide(&self.policy, &statuses).into_iter().map(percent).collect()
@@ -262,9 +263,12 @@ proptest! {
     ) {
         intact.iter_mut().for_each(|it| *it = TargetStatus { weight: it.weight, ..sized(30, 30, 1) });
         let returns = if is_manual { ReturnMode::Manual } else { ReturnMode::Auto };
-        let (at, mut timeline) = (at % intact.len(), Timeline::new(FailoverPolicy { returns, ..policy }));
+        let at = at % intact.len();
+        let mut timeline = Timeline::new(FailoverPolicy { returns, ..policy });
         let usual = timeline.advance(0, &intact);
-        let (mut now, mut share, mut fell_at) = (0, usual[at], 0);
+        let mut now = 0;
+        let mut share = usual[at];
+        let mut fell_at = 0;
         for (seconds, damage) in events {
             let mut statuses = intact.clone();
             damage.into_iter().for_each(|damage| damage.apply(&mut statuses[at]));

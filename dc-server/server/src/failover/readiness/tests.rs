@@ -50,7 +50,8 @@ impl Federation {
     }
 
     fn evaluate<T>(&self, read: impl Fn(&ReadinessFacts<'_>) -> T) -> T {
-        let (views, lost) = (self.federation.views(), [dc(2)]);
+        let views = self.federation.views();
+        let lost = [dc(2)];
         let callers = views.iter().map(|view| {
             forecast(&view.assume_drained(&self.drained), None, &self.used, &lost).unwrap()
         });

@@ -13,7 +13,8 @@ pub(in crate::failover) fn target(healthy: usize) -> TargetStatus {
 
 pub(in crate::failover) fn sized(healthy: usize, total: usize, weight: u16) -> TargetStatus {
     let sum = |instances: usize| instances as u64 * u64::from(weight);
-    let (healthy_weight, total_weight) = (sum(healthy), sum(total));
+    let healthy_weight = sum(healthy);
+    let total_weight = sum(total);
     let count = InstanceCount {
         healthy,
         total,
@@ -123,7 +124,8 @@ fn ceilings_give_way_if_no_other_target_accepts_the_lookups() {
 
 #[test]
 fn a_target_that_callers_cannot_reach_only_answers_if_no_other_one_can() {
-    let (policy, blocked) = (in_order(5), TargetStatus { is_blocked: true, ..target(10) });
+    let policy = in_order(5);
+    let blocked = TargetStatus { is_blocked: true, ..target(10) };
     for other in [target(10), drained(100, target(10)), stored(0, target(10)), target(1)] {
         assert_eq!(percents(&policy, [target(0), blocked, other]), [0, 0, 100]);
     }
@@ -173,7 +175,8 @@ pub(in crate::failover) fn any_federation()
     ];
     (0..4, minimum, targets).prop_map(|(kind, min_healthy, targets)| {
         let weights = (kind == 1).then(|| (dc(1), 1)).into_iter().collect();
-        let (spill, by_capacity) = (kind == 2, kind == 3);
+        let spill = kind == 2;
+        let by_capacity = kind == 3;
         let target = |(size, weight, part)| TargetStatus {
             weight: if kind == 1 { part } else { 0 },
             ..sized(size, size, weight)
@@ -198,7 +201,8 @@ proptest! {
             targets[at % len].stored = Some(10 * steps);
         }
         for (at, damage) in events {
-            let (at, before) = (at % len, divide(&policy, &targets));
+            let at = at % len;
+            let before = divide(&policy, &targets);
             damage.apply(&mut targets[at]);
             let after = divide(&policy, &targets);
             prop_assert!(after[at] <= before[at] + 1e-6, "{before:?}, then {after:?}: {targets:#?}");
@@ -218,7 +222,8 @@ proptest! {
         (policy, mut targets) in any_federation(),
         (at, damage) in (0..4_usize, any_damage()),
     ) {
-        let (at, before) = (at % targets.len(), divide(&policy, &targets));
+        let at = at % targets.len();
+        let before = divide(&policy, &targets);
         damage.apply(&mut targets[at]);
         if before[at] == 0.0 {
             prop_assert_eq!(divide(&policy, &targets), before);
@@ -230,9 +235,11 @@ proptest! {
         (policy, mut targets) in any_federation(),
         (at, step) in (0..4_usize, 1..=10_u8),
     ) {
-        let (at, before) = (at % targets.len(), divide(&policy, &targets));
+        let at = at % targets.len();
+        let before = divide(&policy, &targets);
         targets[at].drained = 10 * step;
-        let (after, expected) = (divide(&policy, &targets)[at], before[at] * f64::from(10 - step) / 10.0);
+        let after = divide(&policy, &targets)[at];
+        let expected = before[at] * f64::from(10 - step) / 10.0;
         // With `by_capacity` and `spill`, a substitute keeps what still fits into the rest of its capacity.
         let has_own_offer = !(policy.by_capacity || policy.spill) || at == 0;
         if has_own_offer && targets.iter().all(|it| it.is_sufficient(&policy)) {

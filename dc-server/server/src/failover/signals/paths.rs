@@ -357,7 +357,8 @@ mod tests {
 
     #[test]
     fn a_denied_path_is_counted_and_is_checked_as_soon_as_the_token_permits_it() {
-        let (mut checks, node) = (Checks::new(2, 1), Text::from("n0"));
+        let mut checks = Checks::new(2, 1);
+        let node = Text::from("n0");
         checks.run(1, |_| PathOutcome::Open);
         assert_eq!(checks.table.authorize(&node, |it| *it != path(0)), Some(path(0)));
         assert_eq!(checks.run(3, |_| PathOutcome::Open), PathVerdict::Unchecked);

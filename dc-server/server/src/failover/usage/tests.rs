@@ -98,13 +98,15 @@ async fn keys_count_in_every_form_except_those_of_drills() {
 #[tokio::test(start_paused = true)]
 async fn a_lock_counts_while_it_is_held() {
     let usage = Usage::default();
-    let (key, session) = ("leader".to_owned(), Text::from("s1"));
+    let key = "leader".to_owned();
+    let session = Text::from("s1");
     let lock = KvLock { verb: LockVerb::Acquire, key, session, value: Bytes::new(), flags: 0 };
     let answered = |answer: &Answer| {
         usage.record_request(&dc2(), &Operation::Write(RecordWrite::KvLock(lock.clone())), answer);
         usage.report().uses.len()
     };
-    let (done, refused) = (Answer::plain("true"), Answer::plain("false"));
+    let done = Answer::plain("true");
+    let refused = Answer::plain("false");
     let meta = AnswerMeta { lock_fence: Some(1), ..AnswerMeta::default() };
     let acquired = Answer { meta, ..done.clone() };
     let counts = [&refused, &acquired, &refused, &done].map(answered);
@@ -144,7 +146,8 @@ async fn many_lookups_of_one_service_do_not_displace_those_of_others() {
 
 #[tokio::test(start_paused = true)]
 async fn saved_uses_count_for_the_rest_of_their_time() {
-    let (before, after) = (Usage::default(), Usage::default());
+    let before = Usage::default();
+    let after = Usage::default();
     repeat(&before, &get("a"));
     before.record_lookup(&"db".into(), &tagged("db", "primary"));
     advance(MEMORY / 2).await;
@@ -158,7 +161,8 @@ async fn saved_uses_count_for_the_rest_of_their_time() {
 
 #[tokio::test(start_paused = true)]
 async fn reports_of_several_servers_are_merged() {
-    let (one, other) = (Usage::default(), Usage::default());
+    let one = Usage::default();
+    let other = Usage::default();
     one.record_answer(&dc2());
     advance(Duration::from_secs(5)).await;
     other.record_answer(&dc2());

@@ -18,7 +18,8 @@ pub const KEEP_PREVIOUS_MAX: Duration = Duration::from_secs(120);
 /// disaster.
 pub fn is_complete(before: &ReplicatedState, now: &ReplicatedState) -> bool {
     let count = |catalog: &Catalog, service: &Text| catalog.instances(service).count();
-    let (old, new) = (before.catalog(), now.catalog());
+    let old = before.catalog();
+    let new = now.catalog();
     let mut services = old.names().iter();
     services.all(|(name, _)| 2 * count(new, name) >= count(old, name))
         && (before.kv().is_empty() || !now.kv().is_empty())
@@ -41,7 +42,8 @@ mod tests {
             for number in 0..*count {
                 let node =
                     CatalogNode { name: format!("node-{number}").into(), ..CatalogNode::default() };
-                let (id, name) = ((*service).into(), (*service).into());
+                let id = (*service).into();
+                let name = (*service).into();
                 let service = Some(CatalogService { id, name, ..CatalogService::default() });
                 apply(&WriteOp::Register(
                     Registration { node, service, ..Default::default() }.into(),

@@ -236,7 +236,8 @@ impl Replica {
 
     /// Takes over the catalog of an update that only lacks keys. Returns whether it is a new one.
     fn adopt_catalog(&mut self, update: &PendingUpdate) -> bool {
-        let (new, complete) = (&update.state, &mut self.complete);
+        let new = &update.state;
+        let complete = &mut self.complete;
         let is_newer = new.catalog.version() > complete.catalog.version()
             || new.gateways.index() > complete.gateways.index();
         let continues = new.created_ms == complete.created_ms && !self.needs_full_copy;
@@ -305,7 +306,8 @@ impl ReplicaState {
     fn state(&self) -> ReplicatedState {
         let catalog = self.catalog.clone().with_gateways(self.gateways.clone());
         let applied = catalog.last_change().max(self.kv.index());
-        let (kv, clock) = (self.kv.clone(), ReplicatedClock::created_at(self.created_ms));
+        let kv = self.kv.clone();
+        let clock = ReplicatedClock::created_at(self.created_ms);
         ReplicatedState::from_parts(applied, clock, kv, catalog, Default::default())
     }
 }

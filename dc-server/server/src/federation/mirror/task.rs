@@ -190,7 +190,8 @@ impl MirrorTask {
 
     /// Requests changes once and publishes them.
     async fn pull(&mut self, started: Instant) -> Result<BatchOutcome, PullError> {
-        let (request, direct) = (self.question(started), self.pulls_directly(started));
+        let request = self.question(started);
+        let direct = self.pulls_directly(started);
         let Answer { meta, body, .. } = if direct {
             self.context.forward(&request, self.dc.clone()).await?
         } else {
@@ -300,7 +301,8 @@ impl MirrorTask {
         self.metrics.failures.increment(1);
         // Without a leader, an outdated server is better than none.
         self.lagging = false;
-        let (dc, now) = (&self.dc, Instant::now());
+        let dc = &self.dc;
+        let now = Instant::now();
         if let PullError::Unanswered(RpcError::NoServer { .. } | RpcError::NoPath { .. }) = failure
         {
             // When the datacenter returns, it may have been rebuilt.

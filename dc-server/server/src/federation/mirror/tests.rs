@@ -224,10 +224,8 @@ fn a_server_without_the_older_version_sends_everything() {
     source.apply(0, 1);
     // Server 1 applies both commands at once and never publishes the first version.
     source.apply(1, 2);
-    let (difference, everything) = (
-        source.batch_for(0, &replica.next_request(), PAGE_LEN),
-        source.batch_for(1, &replica.next_request(), PAGE_LEN),
-    );
+    let difference = source.batch_for(0, &replica.next_request(), PAGE_LEN);
+    let everything = source.batch_for(1, &replica.next_request(), PAGE_LEN);
     assert_eq!((difference.since, difference.version), (1, 2));
     assert_eq!((everything.since, everything.version), (0, 2));
     assert!(difference.encode().len() < everything.encode().len());
@@ -235,7 +233,8 @@ fn a_server_without_the_older_version_sends_everything() {
 
 #[test]
 fn changes_of_the_catalog_do_not_wait_for_keys() {
-    let (mut source, mut replica) = (SourceDatacenter::new(1_000_000), Replica::new(prefixes()));
+    let mut source = SourceDatacenter::new(1_000_000);
+    let mut replica = Replica::new(prefixes());
     let mut pull = |source: &mut SourceDatacenter| {
         source.apply(0, usize::MAX);
         let batch = source.batch_for(0, &replica.next_request(), PAGE_LEN);
@@ -278,8 +277,8 @@ fn a_mismatching_batch_is_rejected_and_causes_a_full_copy() {
 
 #[test]
 fn a_datacenter_restored_to_an_earlier_state_is_copied_again() {
-    let (mut before, mut after) =
-        (SourceDatacenter::new(1_000_000), SourceDatacenter::new(1_000_000));
+    let mut before = SourceDatacenter::new(1_000_000);
+    let mut after = SourceDatacenter::new(1_000_000);
     let mut replica = Replica::new(Vec::new());
     ["a", "b", "c"].into_iter().for_each(|node| before.write(&register(node)));
     before.apply(0, 3);
@@ -317,7 +316,8 @@ fn invalid_batches_are_rejected() {
 
 #[test]
 fn a_mirror_follows_the_links_of_gateways() {
-    let (mut source, mut replica) = (SourceDatacenter::new(1_000_000), Replica::new(prefixes()));
+    let mut source = SourceDatacenter::new(1_000_000);
+    let mut replica = Replica::new(prefixes());
     for services in [r#"[{"Name":"db"}]"#, r#"[{"Name":"*"}]"#, "[]"] {
         let entry = format!(r#"{{"Kind":"terminating-gateway","Name":"g","Services":{services}}}"#);
         source.write(&state::fixtures::set_entry(&entry));

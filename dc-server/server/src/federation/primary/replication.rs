@@ -112,7 +112,8 @@ impl RecordReplicator {
     /// Writes the configured entries that don't exist yet.
     async fn write_bootstrap_entries(&self) {
         for definition in &self.bootstrap {
-            let (kind, name) = (&definition.kind, &definition.name);
+            let kind = &definition.kind;
+            let name = &definition.name;
             let op = WriteOp::ConfigSet { definition: definition.clone(), cas: Some(0) };
             while self.context.raft.view().load().config_entries().get(kind, name).is_none() {
                 match self.context.raft.write(LogCommand::new(None, &op)).await {
@@ -150,7 +151,8 @@ pub async fn copy_once(
 /// Reports changes that only this datacenter had, after they were restored in the primary one.
 /// `names` are kinds and names of records, as in `service-resolver/web`.
 async fn report_restored(context: &Context, primary: &Datacenter, names: Vec<Text>) {
-    let (count, home) = (names.len(), &context.home);
+    let count = names.len();
+    let home = &context.home;
     let mut listed = names.iter().take(NAMES_MAX).map(|name| &**name).collect::<Vec<_>>();
     if count > NAMES_MAX {
         listed.push("...");
@@ -162,8 +164,8 @@ async fn report_restored(context: &Context, primary: &Datacenter, names: Vec<Tex
         info!(%error, "the federation status does not show the restored changes");
     }
     if let Some(federation) = &context.federation {
-        let (text, names) =
-            (format!("{count} changes restored from {home}"), format!(": {listed}"));
+        let text = format!("{count} changes restored from {home}");
+        let names = format!(": {listed}");
         let note = TimelineNote::with_details(primary, TimelineEventKind::Primary, text, &names);
         // It fails only while this server is shutting down.
         let _ = federation.record(note).await;

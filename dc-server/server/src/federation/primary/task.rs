@@ -93,7 +93,8 @@ impl PromotionTask {
         let step = step.map_err(|error| RpcError::Bad(error.to_string()))?;
         let reported = self.federation.primary().map_or(0, |reported| reported.epoch);
         let epoch = reported.max(current.epoch).saturating_add(1);
-        let (next, id) = (Primary { epoch, dc: home.clone() }, Some(request.request_id));
+        let next = Primary { epoch, dc: home.clone() };
+        let id = Some(request.request_id);
         let is_promoted = match step {
             PromotionStep::Done => Ok(true),
             PromotionStep::Replace => self.adopt(&next, id).await,
@@ -195,7 +196,8 @@ impl PromotionTask {
             return;
         }
         let Context { home, primary, .. } = &*self.context;
-        let (current, term) = (primary.current(), Some(self.context.raft.term()));
+        let current = primary.current();
+        let term = Some(self.context.raft.term());
         let reported = self.federation.primary().filter(|reported| reported.supersedes(&current));
         let adopted = match reported {
             // The hand-over to this datacenter was interrupted.

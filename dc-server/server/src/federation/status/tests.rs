@@ -31,7 +31,8 @@ fn removal(dc: &str, is_lifted: bool) -> DatacenterRemoval {
 
 fn rival() -> ClusterConflict {
     let tags = BTreeMap::from([(CLUSTER_TAG.to_owned(), "B".to_owned())]);
-    let (name, dc) = ("b9".parse().unwrap(), "dc2".parse().unwrap());
+    let name = "b9".parse().unwrap();
+    let dc = "dc2".parse().unwrap();
     let profile =
         MemberProfile { name, dc, addr: "10.0.1.9:8302".parse().unwrap(), tags, ..profile() };
     ClusterConflict { profile, holder: "A".to_owned(), since: Duration::ZERO }
@@ -141,7 +142,8 @@ fn the_status_contains_all_fields() {
 
 #[test]
 fn a_datacenter_that_rejects_this_one_is_not_healthy() {
-    let (home, dc2) = (local_server(None), "dc2".parse().unwrap());
+    let home = local_server(None);
+    let dc2 = "dc2".parse().unwrap();
     let mut report = report();
     let reason = "dc1 was removed from the federation by b1.dc2".to_owned();
     report.rejections.insert(Datacenter::clone(&dc2), reason);

@@ -35,8 +35,8 @@ fn synchronize(
         FollowStep::Store(ca) => *ca,
         FollowStep::RequestIntermediate => {
             let key = MeshKey::generate().unwrap();
-            let (public_key, bundle) =
-                (key.public_der.clone().into(), own.map(|it| it.bundle.clone()));
+            let public_key = key.public_der.clone().into();
+            let bundle = own.map(|it| it.bundle.clone());
             let request = IntermediateRequest { dc: own_dc.clone(), public_key, bundle };
             let (changed, grant) =
                 sign_intermediate(primary, &request, at(primary_dc, now)).unwrap();
@@ -78,7 +78,8 @@ fn external() -> CaConfiguration {
 
 #[test]
 fn proxies_that_have_missed_rotations_trust_each_other() {
-    let (home, first) = (dc(0), created(&CaConfiguration::default()));
+    let home = dc(0);
+    let first = created(&CaConfiguration::default());
     let cx = at(&home, start());
     let second = rotate_generated(&first, cx).unwrap();
     let third = configure(&second, &external(), cx).unwrap();
@@ -89,7 +90,8 @@ fn proxies_that_have_missed_rotations_trust_each_other() {
 
 #[test]
 fn a_primary_with_old_data_does_not_bring_a_revoked_root_back() {
-    let (home, stolen) = (dc(0), created(&CaConfiguration::default()));
+    let home = dc(0);
+    let stolen = created(&CaConfiguration::default());
     let rotated = rotate_generated(&stolen, at(&home, start())).unwrap();
     let force = CaConfiguration { force: true, ..CaConfiguration::default() };
     let before = secondary_of(&mut configure(&rotated, &force, at(&home, start())).unwrap());
@@ -104,7 +106,8 @@ fn a_primary_with_old_data_does_not_bring_a_revoked_root_back() {
 
 #[test]
 fn a_replaced_root_is_rejected_after_twice_the_life_of_a_leaf() {
-    let (home, old) = (dc(0), created(&CaConfiguration::default()));
+    let home = dc(0);
+    let old = created(&CaConfiguration::default());
     let new = rotate_generated(&old, at(&home, start())).unwrap();
     for (hours, is_trusted) in [(143, true), (144, false)] {
         let now = start() + HOUR * hours;
@@ -127,7 +130,8 @@ fn a_promoted_primary_replaces_the_root_only_when_it_needs_the_key() {
 
 #[test]
 fn an_external_root_is_only_replaced_by_an_operator() {
-    let (config, home) = (external(), dc(1));
+    let config = external();
+    let home = dc(1);
     let promoted = secondary_of(&mut created(&config));
     let late = at(&home, start() + HOUR * 5000);
     assert!(matches!(maintain(&promoted, late), Err(CaError::NoRootKey)));
@@ -154,7 +158,8 @@ fn a_rebuilt_primary_keeps_trusting_the_other_datacenters() {
 
 #[test]
 fn a_root_with_another_key_changes_nothing() {
-    let (mut config, other) = (external(), external().external.unwrap());
+    let mut config = external();
+    let other = external().external.unwrap();
     config.external.as_mut().unwrap().key = other.key;
     let ca = created(&CaConfiguration::default());
     let error = configure(&ca, &config, at(&dc(0), start())).unwrap_err().to_string();

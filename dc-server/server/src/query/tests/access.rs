@@ -66,7 +66,8 @@ fn register(view: &StateView, node: &str, service: &str, port: u16) {
         port,
         ..CatalogService::default()
     };
-    let (service, checks) = (Some(service), vec![check]);
+    let service = Some(service);
+    let checks = vec![check];
     let registration = Registration { node, skip_node_update: false, service, checks };
     write(view, &WriteOp::Register(Arc::new(registration)));
 }
@@ -116,7 +117,8 @@ fn lookups_contain_only_visible_nodes_and_services() {
         (LookupSubject::State(None), "check-web", "check-db"),
     ] {
         for format in [AnswerFormat::Json, AnswerFormat::Records] {
-            let (subject, selection) = (subject.clone(), Selection::default());
+            let subject = subject.clone();
+            let selection = Selection::default();
             let lookup = Operation::Lookup(CatalogLookup { subject, selection, format });
             let answer = answer(&view, &lookup, &token);
             let text = String::from_utf8_lossy(&answer.body);
@@ -138,7 +140,8 @@ fn lookups_contain_only_visible_nodes_and_services() {
 #[test]
 fn hidden_nodes_and_services_look_like_unknown_ones() {
     let view = catalog();
-    let (nothing, n1) = (token(""), token("node:n1"));
+    let nothing = token("");
+    let n1 = token("node:n1");
     let of = |subject, token: &Authorizer| body(&answer(&view, &lookup(subject), token));
     for name in ["n2", "none"] {
         assert_eq!(of(LookupSubject::Node(name.into()), &n1), "null");
@@ -153,7 +156,8 @@ fn service_names_reveal_nothing_about_hidden_nodes() {
     for (node, is_visible) in [("n1", true), ("n2", false)] {
         let selection =
             Selection { filter: format!("Node == {node}").into(), ..Selection::default() };
-        let (subject, format) = (LookupSubject::Services, AnswerFormat::Json);
+        let subject = LookupSubject::Services;
+        let format = AnswerFormat::Json;
         let lookup = Operation::Lookup(CatalogLookup { subject, selection, format });
         let names = body(&answer(&view, &lookup, &token("service: node:n1")));
         assert_eq!(names.contains("web"), is_visible, "{node}: {names}");
@@ -176,7 +180,8 @@ fn the_anonymous_token_does_not_learn_that_answers_are_filtered() {
 
 #[test]
 fn cached_answers_are_only_shared_by_tokens_that_see_the_same() {
-    let (view, engine) = (catalog(), engine());
+    let view = catalog();
+    let engine = engine();
     let ask = |token: &Authorizer| engine.answer(&view.load(), &health("web"), token).unwrap().body;
     let all = ask(&Authorizer::unrestricted());
     assert_ne!(ask(&token("node:n1 service:")), all);
@@ -265,8 +270,10 @@ fn wait(
     token: &Arc<Authorizer>,
     index: u64,
 ) -> JoinHandle<Answer> {
-    let (view, engine) = (view.clone(), engine.clone());
-    let (operation, token) = (operation.clone(), token.clone());
+    let view = view.clone();
+    let engine = engine.clone();
+    let operation = operation.clone();
+    let token = token.clone();
     let blocking = Some(Blocking { index, wait: Duration::from_secs(10) });
     tokio::spawn(async move {
         let contact = Duration::default;
@@ -282,7 +289,9 @@ async fn settle() {
 
 #[tokio::test(start_paused = true)]
 async fn changes_of_hidden_instances_end_no_blocking_query() {
-    let (view, engine, token) = (catalog(), engine(), token("service: node:n1"));
+    let view = catalog();
+    let engine = engine();
+    let token = token("service: node:n1");
     let before = engine.read(&view, &health("web"), &token).await.unwrap();
     let waiting = wait(&view, &engine, &health("web"), &token, before.meta.index);
     settle().await;
@@ -303,7 +312,9 @@ async fn changes_of_hidden_instances_end_no_blocking_query() {
 
 #[tokio::test(start_paused = true)]
 async fn a_blocking_query_without_visible_changes_keeps_its_index() {
-    let (view, engine, token) = (catalog(), engine(), token("service: node:n1"));
+    let view = catalog();
+    let engine = engine();
+    let token = token("service: node:n1");
     let before = engine.read(&view, &health("web"), &token).await.unwrap();
     let waiting = wait(&view, &engine, &health("web"), &token, before.meta.index);
     settle().await;
@@ -313,7 +324,9 @@ async fn a_blocking_query_without_visible_changes_keeps_its_index() {
 
 #[test]
 fn index_does_not_reveal_hidden_services_and_nodes() {
-    let (view, engine, token) = (catalog(), engine(), token(""));
+    let view = catalog();
+    let engine = engine();
+    let token = token("");
     let index = |subject| engine.answer(&view.load(), &lookup(subject), &token).unwrap().meta.index;
     let subjects: [fn(&str) -> LookupSubject; 5] = [
         |name| LookupSubject::Service(name.into()),
@@ -329,7 +342,8 @@ fn index_does_not_reveal_hidden_services_and_nodes() {
 
 #[tokio::test(start_paused = true)]
 async fn index_does_not_decrease_if_another_server_answers() {
-    let (view, token) = (catalog(), token("service: node:n1"));
+    let view = catalog();
+    let token = token("service: node:n1");
     let [first, other] = [engine(), engine()];
     let before = first.read(&view, &health("web"), &token).await.unwrap().meta.index;
     register(&view, "n3", "db", 1);
@@ -345,7 +359,8 @@ async fn index_does_not_decrease_if_another_server_answers() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_of_another_server_gets_content_that_was_restored() {
-    let (view, token) = (catalog(), token("service: node:n1"));
+    let view = catalog();
+    let token = token("service: node:n1");
     let [first, other] = [engine(), engine()];
     register(&view, "n1", "web", 1);
     first.read(&view, &health("web"), &token).await.unwrap();
@@ -367,7 +382,9 @@ async fn a_client_of_another_server_gets_content_that_was_restored() {
 
 #[tokio::test(start_paused = true)]
 async fn changes_of_hidden_keys_end_no_blocking_query() {
-    let (view, engine, token) = (StateView::default(), engine(), token("key:a/b"));
+    let view = StateView::default();
+    let engine = engine();
+    let token = token("key:a/b");
     set(&view, "a/b/1");
     for operation in [list("a/"), keys("a/", ""), list("a/b/none"), get("a/b/none")] {
         let before = engine.read(&view, &operation, &token).await.unwrap();

@@ -90,10 +90,12 @@ fn an_unknown_kind_is_rejected() {
 
 /// Tells which requests were answered because of the change, not by timeout.
 async fn woken(op: WriteOp, operations: &[Operation]) -> Vec<bool> {
-    let (view, answers) = (StateView::default(), QueryEngine::new("dc1".parse().unwrap()));
+    let view = StateView::default();
+    let answers = QueryEngine::new("dc1".parse().unwrap());
     view.publish(state());
     let waiting = operations.iter().map(|operation| {
-        let (view, answers) = (&view, &answers);
+        let view = &view;
+        let answers = &answers;
         async move {
             let blocking = Some(Blocking { index: 9, wait: Duration::from_secs(60) });
             let started = tokio::time::Instant::now();
@@ -114,7 +116,8 @@ async fn woken(op: WriteOp, operations: &[Operation]) -> Vec<bool> {
     });
     let change = async {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let (mut state, mut touched) = (state(), ChangeSet::default());
+        let mut state = state();
+        let mut touched = ChangeSet::default();
         state.apply(10, &LogCommand::new(None, &op), &mut touched).unwrap();
         view.publish(state);
         view.watches().wake(&touched);
@@ -145,7 +148,8 @@ async fn a_change_only_wakes_affected_queries() {
 
 #[tokio::test(start_paused = true)]
 async fn replication_notices_a_rebuilt_datacenter_immediately() {
-    let (view, answers) = (StateView::default(), QueryEngine::new("dc1".parse().unwrap()));
+    let view = StateView::default();
+    let answers = QueryEngine::new("dc1".parse().unwrap());
     view.publish(state());
     for (operation, at_once) in [(Operation::CONFIG_REPLICATE, true), (read(None, None), false)] {
         let blocking = Some(Blocking { index: 70, wait: Duration::from_secs(60) });

@@ -119,7 +119,8 @@ fn answers_are_identical_to_consuls() {
         } else {
             let mut words = line.strip_prefix("PUT ").unwrap().splitn(3, ' ');
             let index = words.next().unwrap().parse().unwrap();
-            let (path, body) = (words.next().unwrap(), words.next().unwrap_or_default());
+            let path = words.next().unwrap();
+            let body = words.next().unwrap_or_default();
             assert_eq!(put(&answers, &mut state, index, path, body), expected, "{line}");
         }
         compared += 1;

@@ -96,7 +96,8 @@ fn coordinates_have_consuls_format() {
 
 #[test]
 fn results_are_sorted_by_distance_with_unknown_nodes_last() {
-    let (answers, view) = (QueryEngine::new("dc1".parse().unwrap()), view(state()));
+    let answers = QueryEngine::new("dc1".parse().unwrap());
+    let view = view(state());
     let health = || LookupSubject::Health { service: "web".into(), passing: false };
     for subject in [LookupSubject::Nodes, LookupSubject::Service("web".into()), health()] {
         assert_eq!(near(&answers, &view, subject.clone(), "a"), "a c b d");
@@ -109,7 +110,8 @@ fn results_are_sorted_by_distance_with_unknown_nodes_last() {
 #[test]
 fn the_order_changes_with_the_coordinates() {
     let mut state = state();
-    let (answers, view) = (QueryEngine::new("dc1".parse().unwrap()), view(state.clone()));
+    let answers = QueryEngine::new("dc1".parse().unwrap());
+    let view = view(state.clone());
     assert_eq!(near(&answers, &view, LookupSubject::Nodes, "b"), "b c a d");
     apply(&mut state, &moved(&[("a", 2.0), ("d", 1.5)]));
     view.publish(state);
@@ -137,7 +139,8 @@ async fn a_query_for_one_node_is_only_woken_by_its_updates() {
         tokio::spawn(async move {
             let answers = QueryEngine::new("dc1".parse().unwrap());
             let blocking = Some(Blocking { index: 5, wait: Duration::from_secs(60) });
-            let (contact, operation) = (|| Duration::ZERO, read(node));
+            let contact = || Duration::ZERO;
+            let operation = read(node);
             let answer = blocking::answer(
                 &view,
                 &answers,
@@ -151,7 +154,9 @@ async fn a_query_for_one_node_is_only_woken_by_its_updates() {
             answer.unwrap().meta.index
         })
     };
-    let (all, one, other) = (wait(None), wait(Some("a")), wait(Some("b")));
+    let all = wait(None);
+    let one = wait(Some("a"));
+    let other = wait(Some("b"));
     tokio::time::sleep(Duration::from_secs(1)).await;
     let touched = apply(&mut state, &moved(&[("a", 8.0)]));
     view.publish(state);

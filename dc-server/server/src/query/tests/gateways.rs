@@ -20,13 +20,14 @@ use crate::query::{QueryEngine, count, head};
 
 /// Registers `db` on a node of its own.
 fn db(node: &str, status: CheckStatus) -> WriteOp {
-    let (service, checks) =
-        (Some(fixtures::service("db", "db")), vec![fixtures::check("up", status)]);
+    let service = Some(fixtures::service("db", "db"));
+    let checks = vec![fixtures::check("up", status)];
     fixtures::register(Registration { service, checks, ..fixtures::node(node) })
 }
 
 fn proxy(kind: &str, name: &str, config: Value) -> WriteOp {
-    let (kind, proxy) = (kind.into(), ServiceProxy::new(config));
+    let kind = kind.into();
+    let proxy = ServiceProxy::new(config);
     let service = Some(CatalogService { kind, proxy, ..fixtures::service(name, name) });
     fixtures::register(Registration { service, ..fixtures::node("edge") })
 }
@@ -84,7 +85,8 @@ fn ids(ops: &[WriteOp], selection: Selection) -> Vec<Value> {
 #[test]
 fn a_terminating_gateway_stands_for_the_selected_healthy_instances() {
     for (linked, in_entry) in [(json!([]), "db"), (json!([]), "*"), (json!(["db"]), "other")] {
-        let (up, down) = (db("a", CheckStatus::Passing), db("b", CheckStatus::Critical));
+        let up = db("a", CheckStatus::Passing);
+        let down = db("b", CheckStatus::Critical);
         let ops = [up, down, gateway(linked), link(in_entry)];
         let found = read(&ops, &health(mesh("")), "node: service:");
         assert_eq!(found[0]["Service"]["Proxy"]["DestinationServiceName"], "db");
@@ -176,9 +178,11 @@ proptest! {
         let subjects = [LookupSubject::Services, LookupSubject::Service("db".into())];
         lookups.extend(subjects.map(|subject| lookup(subject, mesh(""))));
         lookups.extend(["in", "out"].map(services_of));
-        let (mut state, token) = (ReplicatedState::default(), Authorizer::unrestricted());
+        let mut state = ReplicatedState::default();
+        let token = Authorizer::unrestricted();
         for (index, op) in (2..).zip(&ops) {
-            let (before, mut touched) = (state.clone(), ChangeSet::default());
+            let before = state.clone();
+            let mut touched = ChangeSet::default();
             state.apply(index, &LogCommand::new(None, op), &mut touched).unwrap();
             for read in lookups.iter().cloned().map(Operation::Lookup) {
                 let [old, new] = [&before, &state].map(|state| head(state, &read, &token).index);

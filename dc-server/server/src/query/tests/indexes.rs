@@ -51,7 +51,8 @@ impl AppliedCommand<'_> {
 fn check_all(ops: &[WriteOp], reads: &[Operation]) {
     let mut state = ReplicatedState::default();
     for (index, op) in (2..).zip(ops) {
-        let (was, mut touched) = (state.clone(), ChangeSet::default());
+        let was = state.clone();
+        let mut touched = ChangeSet::default();
         state.apply(index, &LogCommand::new(None, op), &mut touched).unwrap();
         let applied = AppliedCommand { op, index, was: &was, touched: &touched };
         for operation in reads {

@@ -37,7 +37,8 @@ fn filled() -> StateView {
 
 #[tokio::test]
 async fn identical_requests_share_one_body() {
-    let (view, answers) = (filled(), QueryEngine::new("dc1".parse().unwrap()));
+    let view = filled();
+    let answers = QueryEngine::new("dc1".parse().unwrap());
     let first = answers.read(&view, &list("a/"), &Authorizer::unrestricted()).await.unwrap();
     assert!(first.body.len() > KEYS * 1024 && first.meta.index == KEYS as u64);
     set(&view, 10_000, "b");
@@ -54,7 +55,8 @@ async fn identical_requests_share_one_body() {
 
 #[tokio::test]
 async fn a_shared_body_is_marked_as_filtered_for_each_token() {
-    let (view, answers) = (filled(), QueryEngine::new("dc1".parse().unwrap()));
+    let view = filled();
+    let answers = QueryEngine::new("dc1".parse().unwrap());
     set(&view, 10_000, "hidden");
     let mut sent = Vec::new();
     for (accessor, filtered) in [(ANONYMOUS_ACCESSOR, false), ("a1", true), ("a2", true)] {
@@ -77,9 +79,11 @@ fn with_long_work_delayed(test: impl AsyncFnOnce(std::sync::mpsc::Sender<()>)) {
 #[test]
 fn encoding_a_large_answer_does_not_block_other_requests() {
     with_long_work_delayed(async |gate| {
-        let (view, answers) = (filled(), QueryEngine::new("dc1".parse().unwrap()));
+        let view = filled();
+        let answers = QueryEngine::new("dc1".parse().unwrap());
         // The test has only one thread. If the answer were encoded on it, it would be ready at once.
-        let (operation, everything) = (list("a/"), Authorizer::unrestricted());
+        let operation = list("a/");
+        let everything = Authorizer::unrestricted();
         let mut large = Box::pin(answers.read(&view, &operation, &everything));
         assert!(futures::poll!(&mut large).is_pending());
         assert!(
@@ -98,12 +102,14 @@ fn encoding_a_large_answer_does_not_block_other_requests() {
 #[test]
 fn compiling_a_regular_expression_does_not_block_other_requests() {
     with_long_work_delayed(async |gate| {
-        let (view, answers) = (StateView::default(), QueryEngine::new("dc1".parse().unwrap()));
+        let view = StateView::default();
+        let answers = QueryEngine::new("dc1".parse().unwrap());
         let filter = r"Node matches `\pL{99}`".into();
         let selection = Selection { filter, ..Selection::default() };
         let lookup =
             CatalogLookup { subject: LookupSubject::Nodes, selection, format: AnswerFormat::Json };
-        let (operation, everything) = (Operation::Lookup(lookup), Authorizer::unrestricted());
+        let operation = Operation::Lookup(lookup);
+        let everything = Authorizer::unrestricted();
         assert_eq!(check(&operation), Ok(()));
         let mut read = Box::pin(answers.read(&view, &operation, &everything));
         assert!(futures::poll!(&mut read).is_pending());
@@ -115,8 +121,10 @@ fn compiling_a_regular_expression_does_not_block_other_requests() {
 #[test]
 fn checking_the_keys_of_a_large_tree_does_not_block_other_requests() {
     with_long_work_delayed(async |gate| {
-        let (view, answers) = (filled(), QueryEngine::new("dc1".parse().unwrap()));
-        let (operation, restricted) = (list("a/"), authorizer("a1", "key:a/00001"));
+        let view = filled();
+        let answers = QueryEngine::new("dc1".parse().unwrap());
+        let operation = list("a/");
+        let restricted = authorizer("a1", "key:a/00001");
         let mut head = Box::pin(answers.head(&view, &operation, &restricted));
         assert!(futures::poll!(&mut head).is_pending());
         drop(gate);
@@ -141,7 +149,8 @@ fn a_list_of_groups_visits_one_key_of_each() {
 
 #[tokio::test]
 async fn the_size_of_a_reading_transaction_is_limited() {
-    let (view, answers) = (filled(), QueryEngine::new("dc1".parse().unwrap()));
+    let view = filled();
+    let answers = QueryEngine::new("dc1".parse().unwrap());
     let op = |verb, key: &str| {
         TxnOp::Kv(KvOp { verb, key: key.to_owned(), value: Bytes::new(), flags: 0, index: 0 })
     };

@@ -169,7 +169,8 @@ fn connect_lookups_return_proxies_and_native_instances() {
     };
     let native = CatalogService { connect_native: true, ..instance("web", &[]) };
     for (name, service) in [("a", proxy), ("c", native)] {
-        let (node, service) = (node(name, "r1"), Some(service));
+        let node = node(name, "r1");
+        let service = Some(service);
         put(&mut state, Registration { node, service, ..Registration::default() });
     }
     let found = |service: &str, filter: &str| -> Vec<String> {
@@ -233,7 +234,8 @@ fn an_absent_service_is_an_empty_list_with_the_index_of_its_removal() {
 fn an_invalid_filter_is_rejected_before_waiting() {
     let selection = Selection { filter: "Zork == a".into(), ..Selection::default() };
     let lookup = CatalogLookup { selection, ..of(LookupSubject::Nodes) };
-    let (answers, state) = (answers(), state().into());
+    let answers = answers();
+    let state = state().into();
     for _ in 0..2 {
         let refused =
             answers.answer(&state, &Operation::Lookup(lookup.clone()), &Authorizer::unrestricted());
@@ -244,8 +246,8 @@ fn an_invalid_filter_is_rejected_before_waiting() {
 
 #[test]
 fn filters_apply_to_records_for_agents() {
-    let (state, admits) =
-        (state(), |filter: &str| Selection { filter: filter.into(), ..Selection::default() });
+    let state = state();
+    let admits = |filter: &str| Selection { filter: filter.into(), ..Selection::default() };
     let of = |subject, filter: &str| CatalogLookup {
         subject,
         selection: admits(filter),
@@ -369,11 +371,13 @@ proptest! {
     fn a_changed_answer_has_a_new_index_and_wakes(
         ops in prop::collection::vec(catalog_commands::ops(), 1..40),
     ) {
-        let (answers, mut state) = (answers(), ReplicatedState::default());
+        let answers = answers();
+        let mut state = ReplicatedState::default();
         let lookups: Vec<_> = lookups().into_iter().map(Operation::Lookup).collect();
         let mut before: Vec<Answer> = Vec::new();
         for (index, op) in (2..).zip(&ops) {
-            let (was, mut touched) = (state.clone(), ChangeSet::default());
+            let was = state.clone();
+            let mut touched = ChangeSet::default();
             state.apply(index, &LogCommand::new(None, op), &mut touched).unwrap();
             let published = state.clone().into();
             let everything = Authorizer::unrestricted();

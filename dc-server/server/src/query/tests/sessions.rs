@@ -142,7 +142,8 @@ async fn a_token_sees_the_sessions_of_its_nodes_and_only_their_changes() {
     let view = StateView::default();
     view.publish(state.clone());
     let wait = |permissions: &str, select| {
-        let (view, authorizer) = (view.clone(), authorizer("a1", permissions));
+        let view = view.clone();
+        let authorizer = authorizer("a1", permissions);
         let answers = QueryEngine::new("dc1".parse().unwrap());
         let operation = Operation::Read(RecordRead::SessionRead(select));
         tokio::spawn(async move {

@@ -80,7 +80,8 @@ impl GatewayFlags {
 
     /// Returns the definition for `-register`.
     pub(super) fn definition(&self, id: Option<&str>) -> anyhow::Result<Value> {
-        let (args, lan) = (&self.args, self.address.context("-register requires -address")?);
+        let args = &self.args;
+        let lan = self.address.context("-register requires -address")?;
         let name = args.text("service").unwrap_or(self.kind);
         let OwnService { id, mut definition, .. } =
             OwnService::new(self.kind, name, id.unwrap_or(name), lan);

@@ -39,14 +39,15 @@ pub(super) fn run(call: &mut Invocation<'_>, token_file: &str) -> anyhow::Result
     let mut token = read_file(token_file)?;
     let mut client = call.client()?;
     client.catch_interrupts()?;
-    let (mut envoy, mut polls) = (start()?, 0_u64);
+    let mut envoy = start()?;
+    let mut polls = 0_u64;
     let status = loop {
         if let Some(status) = envoy.try_wait()? {
             break status;
         }
         polls += 1;
-        let may_change =
-            polls % POLLS_PER_CHECK == 0 && read_file(token_file).is_ok_and(|found| found != token);
+        let may_change = polls.is_multiple_of(POLLS_PER_CHECK)
+            && read_file(token_file).is_ok_and(|found| found != token);
         let replacement = match (client.pause(POLL_INTERVAL), may_change) {
             (Completion::Interrupted, _) => break stop(&mut envoy)?,
             (Completion::Finished, false) => continue,

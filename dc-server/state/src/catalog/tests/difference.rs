@@ -43,9 +43,12 @@ proptest! {
         len_aim in prop_oneof![Just(1), Just(200), Just(usize::MAX)],
     ) {
         let versions = versions(&ops);
-        let (from, to) = (from.index(versions.len()), to.index(versions.len()));
-        let (older, newer) = (&versions[from.min(to)], &versions[from.max(to)]);
-        let (mut patched, mut touched) = (older.clone(), ChangeSet::default());
+        let from = from.index(versions.len());
+        let to = to.index(versions.len());
+        let older = &versions[from.min(to)];
+        let newer = &versions[from.max(to)];
+        let mut patched = older.clone();
+        let mut touched = ChangeSet::default();
         patch(&mut patched, newer, len_aim, &mut touched);
         prop_assert_eq!(&patched, newer);
         check_invariants(&patched);

@@ -324,7 +324,8 @@ fn names_and_tags_are_interned() {
     }
     let instances: Vec<_> = catalog.state.catalog().instances(&"web".into()).collect();
     let [(_, first), (_, second)] = &instances[..] else { panic!("two instances") };
-    let (first, second) = (&first.service().value, &second.service().value);
+    let first = &first.service().value;
+    let second = &second.service().value;
     assert!(Arc::ptr_eq(&first.name, &second.name));
     assert!(Arc::ptr_eq(&first.tags[0], &second.tags[0]));
 }

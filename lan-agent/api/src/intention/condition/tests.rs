@@ -20,7 +20,8 @@ const AMBIGUOUS: [bool; 2] = [true, false];
 
 #[test]
 fn all_spellings_of_a_path_match_and_ambiguous_ones_only_a_deny() {
-    let (prefix, regex) = (|it| json!({ "PathPrefix": it }), |it| json!({ "PathRegex": it }));
+    let prefix = |it| json!({ "PathPrefix": it });
+    let regex = |it| json!({ "PathRegex": it });
     for (http, path, expected) in [
         (prefix("/admin"), "/x/../%61dmin?a", BOTH),
         (prefix("/admin"), "/x\\..\\admin", BOTH),

@@ -47,7 +47,8 @@ fn request(operation: Operation) -> RpcRequest {
 
 #[test]
 fn a_remote_request_names_a_body_and_may_get_a_deflated_one() {
-    let (read, digest) = (request(Operation::StatusPeers), Some(BodyDigest::of(b"body")));
+    let read = request(Operation::StatusPeers);
+    let digest = Some(BodyDigest::of(b"body"));
     let known = known_body(&encode_remote_request(&read, now(), digest)).unwrap();
     assert_eq!((Some(known.digest), known.deflated_len_max), (digest, DEFLATED_LEN_MAX));
     assert_eq!(known_body(&encode_request(&read, now())), None);
@@ -81,9 +82,11 @@ fn acl_operations() -> Vec<Operation> {
     let list = acl::AclRead { select: acl::AclSelect::All(filter), ..acl::AclRead::default() };
     let select = acl::AclSelect::Self_;
     let own = acl::AclRead { kind: acl::AclKind::Token, select, expanded: true };
-    let (kind, select) = (acl::AclKind::AuthMethod, acl::AclSelect::Id("k".into()));
+    let kind = acl::AclKind::AuthMethod;
+    let select = acl::AclSelect::Id("k".into());
     let one = acl::AclRead { kind, select, expanded: false };
-    let (from, changes) = ("dc2".parse().unwrap(), Bytes::from("c").into());
+    let from = "dc2".parse().unwrap();
+    let changes = Bytes::from("c").into();
     let body = || acl::Confidential("{}".into());
     let preview = acl::TemplatedPolicyRead::Preview { name: "t".into(), body: "{}".into() };
     vec![
@@ -232,7 +235,8 @@ struct LaterKvGet {
 }
 
 fn request_of_later_version(kind: u16) -> Bytes {
-    let (trace, request) = (TraceId(Uuid::nil()), RequestId(Uuid::nil()));
+    let trace = TraceId(Uuid::nil());
+    let request = RequestId(Uuid::nil());
     let invented_later = vec![1, 2, 3];
     let head = LaterHead { kind, trace, request, deadline_ms: 5, invented_later };
     let mut out = encode_head(&head, 0);
@@ -275,7 +279,8 @@ fn unknown_errors_keep_their_text_and_effect() {
 fn operations_over_their_limits_are_too_large() {
     let value = Bytes::from(vec![0; operation::WRITE_LEN_MAX + 64 * 1024]);
     let half = value.slice(..operation::WRITE_LEN_MAX / 2);
-    let (key, empty) = ("k".to_owned(), Bytes::new());
+    let key = "k".to_owned();
+    let empty = Bytes::new();
     let op = KvOp { verb: KvVerb::Get, key: key.clone(), value: empty, flags: 0, index: 0 };
     let set = KvOp { verb: KvVerb::Set, value: half, ..op.clone() };
     let output = "x".repeat(operation::WRITE_LEN_MAX + 1).into();
@@ -568,7 +573,8 @@ proptest! {
     ) {
         let last_contact = Duration::from_micros(contact_us);
         let dcs = |names: &[String]| names.iter().map(|dc| Datacenter::new(dc).unwrap()).collect();
-        let (path, served): (Vec<Datacenter>, Vec<Datacenter>) = (dcs(&path), dcs(&served));
+        let path: Vec<Datacenter> = dcs(&path);
+        let served: Vec<Datacenter> = dcs(&served);
         let consistency = Consistency::Stale;
         let part = |dc: &Datacenter| UnionPart {
             dc: dc.clone(),

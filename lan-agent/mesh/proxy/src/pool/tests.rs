@@ -169,7 +169,8 @@ async fn connections_to_a_standby_instance_stay_only_if_a_failover_follows() {
 
 #[tokio::test(start_paused = true)]
 async fn unknown_names_do_not_displace_the_pools_of_services() {
-    let (context, cache) = (context(), PoolCache::new());
+    let context = context();
+    let cache = PoolCache::new();
     let pool =
         |hosts| Arc::new(Pool::new(&context, Flow::Transit, Watched::fixed(endpoints(hosts))));
     cache.get(&0, || pool(&["good"])).unwrap().members.get().await;

@@ -70,7 +70,8 @@ pub(super) fn matchers(rules: &Rules) -> Vec<StringMatcher> {
 /// from these at its first letter, or in its rest. `names` are sorted lists of [`spellings::letters`].
 fn all_except(names: &[Vec<char>]) -> Vec<String> {
     let root = Branch { names, depth: 0, excludes_dot: false };
-    let (mut patterns, mut pending) = (Vec::new(), vec![(String::new(), root)]);
+    let mut patterns = Vec::new();
+    let mut pending = vec![(String::new(), root)];
     while let Some((start, branch)) = pending.pop() {
         if branch.names.len() <= NAMES_MAX {
             patterns.push(start + &branch.nested());
@@ -117,7 +118,8 @@ impl Branch<'_> {
 
     /// Returns one expression for the rest of all other names.
     fn nested(self) -> String {
-        let (mut pattern, mut open) = (format!("(?:{}", self.others()), vec![self.children()]);
+        let mut pattern = format!("(?:{}", self.others());
+        let mut open = vec![self.children()];
         while let Some(children) = open.last_mut() {
             if let Some((letter, child)) = children.next() {
                 pattern += &format!("|{}(?:{}", any_spelling(letter), child.others());

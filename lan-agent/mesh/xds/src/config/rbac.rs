@@ -25,7 +25,9 @@ use crate::messages::{
 
 pub(super) fn rules(rules: &Rules) -> RbacRules {
     let by_default = rules.default == DefaultPolicy::Allow;
-    let ((named, others), mut sources, mut allowed) = (rules.by_source(), Vec::new(), Vec::new());
+    let (named, others) = rules.by_source();
+    let mut sources = Vec::new();
+    let mut allowed = Vec::new();
     for intention in named {
         let principal_name = Some(tls::one_identity(&intention.source_name));
         let authenticated = Some(Authenticated { principal_name });
@@ -89,7 +91,8 @@ fn request(condition: &Condition) -> Principal {
         group.push(Principal { header, ..Default::default() });
     }
     let paths = ambiguous_path.as_ref().map(|ambiguous| {
-        let (matching, ambiguous) = (all_of(of_path), path(matcher::regex(ambiguous.as_str())));
+        let matching = all_of(of_path);
+        let ambiguous = path(matcher::regex(ambiguous.as_str()));
         match action {
             IntentionAction::Allow => all_of(vec![matching, none_of(vec![ambiguous])]),
             IntentionAction::Deny => any_of(vec![matching, ambiguous]),

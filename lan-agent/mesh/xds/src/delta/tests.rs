@@ -33,7 +33,8 @@ fn snapshot(text: &str) -> Snapshot {
     for word in text.split_whitespace().filter(|word| *word != "?") {
         let (kind, rest) = word.split_once(':').unwrap();
         let (name, content) = rest.trim_end_matches('?').split_once('=').unwrap();
-        let (content, is_provisional) = (content.to_owned(), word.ends_with('?'));
+        let content = content.to_owned();
+        let is_provisional = word.ends_with('?');
         macro_rules! add {
             ($message:ident . $field:ident) => {{
                 let message = messages::$message { $field: content, ..Default::default() };
@@ -218,7 +219,8 @@ fn an_invalid_resource_does_not_block_the_others_and_is_not_repeated() {
 
 #[test]
 fn a_rejected_resource_is_sent_again_at_each_retry() {
-    let (mut envoy, invalid) = (Envoy::started(), format!("{START} Routes:l={INVALID}"));
+    let mut envoy = Envoy::started();
+    let invalid = format!("{START} Routes:l={INVALID}");
     for _ in 0..3 {
         assert_eq!(envoy.settle(&invalid), "Routes l, rejected l");
         envoy.stream.retry_rejected();
@@ -261,7 +263,8 @@ proptest! {
     fn envoy_ends_up_with_the_last_snapshot(
         steps in prop::collection::vec((prop::array::uniform8(0..3_u8), 0..4_u8, any::<bool>()), 1..12),
     ) {
-        let (mut envoy, mut text) = (Envoy::started(), String::new());
+        let mut envoy = Envoy::started();
+        let mut text = String::new();
         for (versions, rounds, reconnects) in steps {
             let names = ["Cluster:a Endpoints:a", "Cluster:b Endpoints:b", "Listener:l Routes:l", "Listener:m Routes:m"];
             let pairs = names.iter().zip(versions.chunks(2)).filter(|(_, it)| it[0] > 0);

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn a_server_with_another_root_is_asked_less_and_less() {
-        let (mut current, mut count) = (schedule(None, 0), 0);
+        let mut current = schedule(None, 0);
+        let mut count = 0;
         for second in 0..600 {
             if current.begin_attempt(Some(&roots(&["b"])), Timestamp(second * 1000)) {
                 (current, count) = (schedule(Some(&current), 0), count + 1);

@@ -31,7 +31,8 @@ fn data(kind: usize, host: Name, text_len: usize) -> RData {
 
 /// Returns answers of these kinds, each with an address and a text. The TTL is the number of the answer.
 fn generated(kinds: impl Iterator<Item = usize>, label_len: usize, text_len: usize) -> DnsReply {
-    let (mut reply, label) = (reply(), "n".repeat(label_len));
+    let mut reply = reply();
+    let label = "n".repeat(label_len);
     for (number, kind) in kinds.enumerate() {
         let host = name(&format!("{label}.{label}.{number}.node.dc1.consul"));
         let record = |owner, kind| {

@@ -70,7 +70,8 @@ async fn check_metrics(client: Client) {
 
 /// Writes the bootstrap file of web, and starts Envoy with it.
 fn run_like_nomad(envoy: &Envoy, agent: &AgentProcess, token: &str, admin_port: u16) -> Child {
-    let (socket, admin) = (agent.dir.join(SOCKET), at(agent, admin_port));
+    let socket = agent.dir.join(SOCKET);
+    let admin = at(agent, admin_port);
     let line = format!(
         "connect envoy -grpc-addr unix://{} -admin-bind {admin} -address 127.0.0.1:19100 \
          -proxy-id web-sidecar-proxy -bootstrap -token {token}",
@@ -89,7 +90,8 @@ fn run_like_nomad(envoy: &Envoy, agent: &AgentProcess, token: &str, admin_port: 
 async fn bootstrap_file_for_nomad_works_over_a_unix_socket_as_long_as_its_token_does() {
     let Some(envoy) = Envoy::find("oldest") else { return };
     let mut cluster = plan(&["dc1"]);
-    let (socket, ca) = (cluster.agents[0].dir.join(SOCKET), cluster.ca_file());
+    let socket = cluster.agents[0].dir.join(SOCKET);
+    let ca = cluster.ca_file();
     cluster.agents[0].configure(json!({
         "acl": { "enabled": true, "default_policy": "deny", "tokens": { "initial_management": ROOT, "agent": ROOT } },
         "ports": { "dns": -1, "grpc": 8502, "grpc_tls": 8503 },
@@ -144,8 +146,8 @@ async fn bootstrap_file_for_nomad_works_over_a_unix_socket_as_long_as_its_token_
     // Without its token, the sidecar of the destination could miss a deny.
     delete_token(agent, &tokens[1]).await;
     until(timeouts::CHANGE, "api admits nobody", async || {
-        let (result, port) =
-            (call(&client, "GET /").await, TcpStream::connect(at(agent, 7001)).await);
+        let result = call(&client, "GET /").await;
+        let port = TcpStream::connect(at(agent, 7001)).await;
         (!result.starts_with("200") && port.is_err()).then_some(()).ok_or(result)
     })
     .await;

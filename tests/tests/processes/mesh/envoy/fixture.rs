@@ -53,7 +53,8 @@ impl Envoy {
         admin_port: u16,
         flags: &str,
     ) -> EnvoyProcess {
-        let (program, admin) = (self.0.display(), at(agent, admin_port));
+        let program = self.0.display();
+        let admin = at(agent, admin_port);
         let args = format!(
             "envoy {flags} -envoy-binary={program} -admin-bind={admin} -- --concurrency 1 --drain-time-s 2 --file-flush-interval-msec 100"
         );
@@ -180,8 +181,8 @@ pub(crate) async fn http_service(addr: SocketAddr, name: &'static str) -> JoinSe
 /// Sends a request such as `GET /a x-user=ann`. Returns the status, the body, and the header `x-note`.
 pub(crate) async fn call(client: &Client, request: &str) -> String {
     let mut words = request.split(' ');
-    let (method, path): (Method, _) =
-        (words.next().unwrap().parse().unwrap(), words.next().unwrap());
+    let method: Method = words.next().unwrap().parse().unwrap();
+    let path = words.next().unwrap();
     let headers: Vec<_> = words.map(|header| header.split_once('=').unwrap()).collect();
     match client.send_with(method, path, &headers, Bytes::new()).await {
         Ok(it) => format!("{} {} {}", it.status.as_u16(), it.text().trim(), it.header("x-note"))

@@ -110,7 +110,8 @@ async fn compare_requests(version: &str) {
     let proxy = envoy.start(agent, 19000, "-sidecar-for=api").await;
     let upstream = format!("proxy -service=web -upstream=api:{}", at(agent, 9191));
     let _web = ProxyProcess::start(agent, &upstream).await;
-    let (api, checks) = (Client::new(at(agent, 9191)), agent.client());
+    let api = Client::new(at(agent, 9191));
+    let checks = agent.client();
     expect(&api, "GET /", "200").await;
     for seed in seeds::of(0..30) {
         let mut rng = SmallRng::seed_from_u64(seed);
@@ -150,7 +151,8 @@ async fn check_and_both_proxies_decide_alike_about_names() {
     let proxy = envoy.start(agent, 19000, "-sidecar-for=envoy").await;
     let mut proxies = vec![ProxyProcess::start(agent, "proxy -sidecar-for=built-in").await];
     for (port, source) in (9200..).step_by(2).zip(SOURCES) {
-        let (first, second) = (at(agent, port), at(agent, port + 1));
+        let first = at(agent, port);
+        let second = at(agent, port + 1);
         let args =
             format!("proxy -service={source} -upstream=envoy:{first} -upstream=built-in:{second}");
         proxies.push(ProxyProcess::start(agent, &args).await);

@@ -90,7 +90,8 @@ impl ProxyProcess {
 
     /// Starts a registered proxy in front of the service at `port`. It listens on the next port.
     pub(crate) async fn in_front_of(agent: &AgentProcess, service: &str, port: u16) -> Self {
-        let (own, listen) = (at(agent, port), at(agent, port + 1));
+        let own = at(agent, port);
+        let listen = at(agent, port + 1);
         let args = format!("-service-addr={own} -listen={listen} -register -register-id={port}");
         Self::start(agent, &format!("proxy -service={service} {args}")).await
     }

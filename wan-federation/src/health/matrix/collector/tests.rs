@@ -45,8 +45,8 @@ fn answer(collector: &mut MatrixCollector, now: Duration, number: u8, row: &Matr
 #[test]
 fn nearest_server_is_asked_again_when_its_row_changes() {
     let mut collector = collector();
-    let (first, second) =
-        (row(&["dc1"], DatacenterHealth::Healthy), row(&["dc1"], DatacenterHealth::Lost));
+    let first = row(&["dc1"], DatacenterHealth::Healthy);
+    let second = row(&["dc1"], DatacenterHealth::Lost);
     let all = [source(2, &first), source(1, &first)];
     assert_eq!(collector.step(SECOND, own(), &all), [(dc("dc2"), addr(1))]);
     answer(&mut collector, SECOND, 1, &first);
@@ -67,8 +67,8 @@ fn missing_row_is_requested_again_after_interval() {
 #[test]
 fn another_server_is_asked_only_if_its_row_differs() {
     let mut collector = collector();
-    let (first, second) =
-        (row(&["dc1"], DatacenterHealth::Healthy), row(&["dc1"], DatacenterHealth::Lost));
+    let first = row(&["dc1"], DatacenterHealth::Healthy);
+    let second = row(&["dc1"], DatacenterHealth::Lost);
     collector.step(SECOND, own(), &[source(1, &first)]);
     answer(&mut collector, SECOND, 1, &first);
     assert_eq!(collector.step(SECOND * 9, own(), &[source(2, &first)]), []);

@@ -66,7 +66,8 @@ fn routes_of(members: &[Member], sender: &str, steps: &[&str]) -> Vec<String> {
 
 #[test]
 fn no_built_in_drill_touches_a_container_without_a_datacenter() {
-    let (members, mut applied) = (two_datacenters(), 0);
+    let members = two_datacenters();
+    let mut applied = 0;
     for (name, _) in DrillScript::all_embedded() {
         let Ok(script) = parse_alone(name, DrillScript::embedded(name).unwrap()) else { continue };
         for action in

@@ -55,12 +55,14 @@ impl ClaimRules {
             one => std::slice::from_ref(one),
         };
         let is_bound = |audience: &Value| self.audiences.iter().any(|bound| audience == bound);
-        match self.audiences.is_empty() {
-            true if audiences.is_empty() || self.other_audiences => Ok(()),
-            true => Err("it is for an audience, but BoundAudiences is empty".to_owned()),
-            false if audiences.iter().any(is_bound) => Ok(()),
-            false => Err("its audience is not in BoundAudiences".to_owned()),
+        if self.audiences.is_empty() {
+            if !audiences.is_empty() && !self.other_audiences {
+                return Err("it is for an audience, but BoundAudiences is empty".to_owned());
+            }
+        } else if !audiences.iter().any(is_bound) {
+            return Err("its audience is not in BoundAudiences".to_owned());
         }
+        Ok(())
     }
 
     /// Checks `exp`, `nbf` and `iat` like Consul: one of them is enough.
@@ -70,7 +72,9 @@ impl ClaimRules {
             Value::Number(seconds) => Ok(seconds.as_f64().unwrap_or_default() as i64),
             _ => Err(format!("{name} is not a number")),
         };
-        let (issued, mut not_before, mut expires) = (time("iat")?, time("nbf")?, time("exp")?);
+        let issued = time("iat")?;
+        let mut not_before = time("nbf")?;
+        let mut expires = time("exp")?;
         if (issued, not_before, expires) == (0, 0, 0) {
             return Err("it has no times (exp, nbf or iat)".to_owned());
         }

@@ -50,7 +50,8 @@ fn lifetime_and_locality_of_tokens_are_validated() {
 #[test]
 fn invalid_jwt_configuration_names_the_field() {
     let key = TestKey::ec();
-    let (key, private) = (key.pem(), key.private_pem());
+    let private = key.private_pem();
+    let key = key.pem();
     let sources = "set exactly one of JWTValidationPubKeys, JWKSURL and OIDCDiscoveryURL";
     for (config, expected) in [
         (json!({}), sources),

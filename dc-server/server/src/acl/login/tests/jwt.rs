@@ -30,7 +30,9 @@ async fn assert_rejected(token: &str, config: Value, reason: &str) {
 
 #[tokio::test]
 async fn tokens_of_all_kinds_of_keys_are_verified() {
-    let (rsa, ec, ed) = (TestKey::rsa(), TestKey::ec(), TestKey::ed());
+    let rsa = TestKey::rsa();
+    let ec = TestKey::ec();
+    let ed = TestKey::ed();
     let config = json!({ "JWTValidationPubKeys": [rsa.pem(), ec.pem(), ed.pem()] });
     let method = method("jwt", config.clone()).unwrap();
     for key in [rsa, ec, ed] {

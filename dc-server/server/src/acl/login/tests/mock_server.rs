@@ -47,14 +47,16 @@ impl MockServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://localhost:{}", listener.local_addr().unwrap().port());
         let requests: Arc<Mutex<Vec<ReceivedRequest>>> = Arc::default();
-        let (received, respond) = (requests.clone(), Arc::new(respond));
+        let received = requests.clone();
+        let respond = Arc::new(respond);
         let mut server = JoinSet::new();
         server.spawn(async move {
             let mut connections = JoinSet::new();
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                let (acceptor, received, respond) =
-                    (acceptor.clone(), received.clone(), respond.clone());
+                let acceptor = acceptor.clone();
+                let received = received.clone();
+                let respond = respond.clone();
                 connections.spawn(async move {
                     let service = service_fn(move |request| {
                         answer(request, received.clone(), respond.clone())

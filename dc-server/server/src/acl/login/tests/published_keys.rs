@@ -37,7 +37,8 @@ fn sign(key: &TestKey, id: &str) -> String {
 
 #[tokio::test]
 async fn keys_are_cached_and_refreshed_for_new_key_ids() {
-    let (old, new) = (TestKey::ec(), TestKey::ec());
+    let old = TestKey::ec();
+    let new = TestKey::ec();
     let unusable = json!({ "kty": "oct", "kid": "shared", "k": "c2VjcmV0" });
     let issuer = Issuer::start(json!([unusable, {}, old.jwk("old")])).await;
     let method = method("jwt", issuer.config()).unwrap();
@@ -63,7 +64,8 @@ async fn simultaneous_logins_share_a_request() {
     let key = TestKey::ec();
     let issuer = Issuer::start(json!([key.jwk("a")])).await;
     let method = method("jwt", issuer.config()).unwrap();
-    let (key_sets, token) = (KeySets::default(), sign(&key, "a"));
+    let key_sets = KeySets::default();
+    let token = sign(&key, "a");
     let logins = (0..10).map(|_| verify_token(&method, &token, &key_sets));
     assert!(futures::future::join_all(logins).await.iter().all(Result::is_ok));
     assert_eq!(issuer.server.requests().len(), 1);

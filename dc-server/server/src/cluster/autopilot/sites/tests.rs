@@ -163,7 +163,8 @@ proptest! {
         let before = servers(&text);
         let Some(voters) = plan(&before, 0) else { return Ok(()) };
         let after = changed(&before, &voters);
-        let (old, new) = (voters_of(&before), voters_of(&after));
+        let old = voters_of(&before);
+        let new = voters_of(&after);
         prop_assert!(meets_rule(&new) && voters.contains(&0));
         prop_assert!(new.len() >= old.len() || !meets_rule(&old) || new.iter().all(|it| it.responds));
         prop_assert_eq!(plan(&after, 0), None);

@@ -41,7 +41,8 @@ impl AclFixture {
     }
 
     fn create(&self, definition: AclDefinition) {
-        let (kind, id) = (definition.kind().clone(), definition.id().clone());
+        let kind = definition.kind().clone();
+        let id = definition.id().clone();
         // As after the log was read.
         let definition = AclDefinition::from_stored(kind, id, definition.body().clone());
         let mut state = ReplicatedState::clone(&self.view.load());
@@ -152,7 +153,8 @@ async fn forecasts_contain_only_instances_that_are_readable_in_their_datacenter(
     };
     let web = forecast("web", 1, vec![instances("dc1", "web"), instances("dc2", "web")]);
     let remote = forecast("db", 0, vec![instances("dc2", "db")]);
-    let (lookups, services) = (vec![remote.clone()], vec![web, remote]);
+    let lookups = vec![remote.clone()];
+    let services = vec![web, remote];
     let mut all = DatacenterForecast { datacenter: dc("dc1"), services, lookups };
     assert!(all.retain_visible(&access));
     assert_eq!(all.lookups, []);

@@ -33,7 +33,8 @@ fn started(options: DrainOptions) -> DatacenterDrain {
 }
 
 fn drain() -> DatacenterDrain {
-    let (over, expires) = (Duration::from_secs(600), Some(Duration::from_secs(3600)));
+    let over = Duration::from_secs(600);
+    let expires = Some(Duration::from_secs(3600));
     started(DrainOptions { over, expires, ..DrainOptions::default() })
 }
 
@@ -120,7 +121,8 @@ fn drains_must_end() {
 
 #[test]
 fn a_practice_moves_everything_at_once_and_ends_when_a_check_fails() {
-    let (expires, practice) = (Some(Duration::from_secs(1800)), Some(vec!["orders".to_owned()]));
+    let expires = Some(Duration::from_secs(1800));
+    let practice = Some(vec!["orders".to_owned()]);
     let practising =
         || started(DrainOptions { expires, practice: practice.clone(), ..DrainOptions::default() });
     let begun = run(practising(), &healthy(), 1000);
@@ -169,7 +171,8 @@ fn a_return_can_be_turned_around_or_completed() {
         let next = apply(&dc(), Some(&returning), &change, "a1.dc1", 65 * MINUTE).unwrap();
         (next.state, next.share)
     };
-    let (over, services) = (Duration::from_secs(60), vec!["web".to_owned()]);
+    let over = Duration::from_secs(60);
+    let services = vec!["web".to_owned()];
     let other = DrainChange::Start(DrainOptions { over, services, ..DrainOptions::default() });
     assert!(apply(&dc(), Some(&returning), &other, "a1.dc1", 0).unwrap_err().contains("at once"));
     let turned = (DrainState::Draining, returning.share);

@@ -26,7 +26,8 @@ fn callers(
     then: &[(usize, usize)],
 ) -> DatacenterForecast {
     let registered = now.iter().filter(|(it, _)| *it == at).map(|(_, count)| count).sum();
-    let (now, then) = (instances(service, now), instances(service, then));
+    let now = instances(service, now);
+    let then = instances(service, then);
     let answers = Answers { policy: true, now, then, ..Answers::default() };
     let forecast = ServiceForecast {
         service: service.into(),

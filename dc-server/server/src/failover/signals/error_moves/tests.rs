@@ -64,7 +64,8 @@ impl Loop {
 
     /// Draws how many requests fail, by the gaps between failures.
     fn draw(&mut self, requests: u64, rate: f64) -> u64 {
-        let (mut errors, mut position) = (0, 0.0);
+        let mut errors = 0;
+        let mut position = 0.0;
         loop {
             position += (self.rng.random::<f64>().ln() / (1.0 - rate.max(1e-9)).ln()).floor() + 1.0;
             if position > requests as f64 {
@@ -82,7 +83,9 @@ impl Loop {
         upstreams: &[Traffic],
     ) {
         let upstreams = (1..).zip(upstreams).map(|(number, it)| (dc(number), "api".into(), *it));
-        let (node, proxy, service) = ("node".into(), "proxy".into(), service.into());
+        let node = "node".into();
+        let proxy = "proxy".into();
+        let service = service.into();
         let report =
             TrafficReport { node, proxy, service, inbound, upstreams: upstreams.collect() };
         self.table.record(&dc(1), &report, reporter, self.now);
@@ -197,7 +200,8 @@ fn a_receiver_does_not_pass_its_overload_on() {
     let evidence = [Evidence::default(), Evidence::new(&witnesses, &[]), Evidence::default()];
     let mut decide = |first: TargetStatus| {
         statuses[0] = first;
-        let (policy, unchanged_for) = (&run.policy, Duration::ZERO);
+        let policy = &run.policy;
+        let unchanged_for = Duration::ZERO;
         next(
             None,
             &MoveFacts {
@@ -231,7 +235,8 @@ fn a_single_token_needs_the_confirmation_of_the_service() {
         run.run(10, DC1_FAILS);
         run.known.is_some()
     };
-    let (many_names, trusted) = ([Reporter::Token(1); 20], [Reporter::Trusted]);
+    let many_names = [Reporter::Token(1); 20];
+    let trusted = [Reporter::Trusted];
     assert_eq!(
         [None, Some(false), Some(true)].map(|it| moves(&many_names, it)),
         [false, false, true]
@@ -292,7 +297,8 @@ fn a_week_of_ordinary_noise_moves_nothing() {
                 if (7..22).contains(&hour) { run.rng.random_range(30.0..500.0) } else { 1.0 };
             let restarts = if hour % 4 == 1 { 4 } else { 0 };
             for _ in 0..restarts {
-                let (burst, part) = (run.rng.random_range(0.05..0.25), run.rng.random::<f64>());
+                let burst = run.rng.random_range(0.05..0.25);
+                let part = run.rng.random::<f64>();
                 run.run(1, &|_, _, _| 0.005 + burst * part);
                 run.run(1, &|_, _, _| 0.005 + burst * (1.0 - part));
                 run.run(4, noise);

@@ -156,7 +156,8 @@ impl<'a> PrimaryFollower<'a> {
             self.set_replicated(true).await?;
             self.is_recorded = true;
         }
-        let (table, primary) = (self.table.name(), &self.context.primary.dc);
+        let table = self.table.name();
+        let primary = &self.context.primary.dc;
         if pull.changes() > 0 {
             info!(%primary, changes = pull.changes(), "{table} replicated");
         }
@@ -177,7 +178,8 @@ impl<'a> PrimaryFollower<'a> {
     /// Waits until a promoted datacenter no longer replicates from another one. Others learn of a hand-over
     /// while it still copies the latest changes, and would take these for lost.
     async fn wait_for_take_over(&self) -> Result<(), RpcError> {
-        let (dc, until) = (&self.context.primary.dc, Instant::now() + TAKE_OVER_TIMEOUT);
+        let dc = &self.context.primary.dc;
+        let until = Instant::now() + TAKE_OVER_TIMEOUT;
         while Instant::now() < until {
             let request = self.request(Operation::AclReplicationStatus, None);
             let answer = self.context.server.forward(&request, dc.clone()).await;
@@ -200,7 +202,10 @@ impl<'a> PrimaryFollower<'a> {
         let Answer { meta, body, .. } = server.forward(&request, primary.dc.clone()).await?;
         // The comparison must include everything that earlier leaders wrote.
         raft.confirm_leadership(ReadConsistency::Index).await?;
-        let (state, table, index, len) = (raft.view().load(), self.table, meta.index, body.len());
+        let state = raft.view().load();
+        let table = self.table;
+        let index = meta.index;
+        let len = body.len();
         let compare = move || table.compare(&state, &body, index);
         let comparison = if len > LARGE_LEN {
             blocking::spawn(compare).await.map_err(InvalidResponse::new)??
@@ -258,7 +263,8 @@ impl<'a> PrimaryFollower<'a> {
 
     /// Returns the delay before the next attempt. Logs each kind of failure only once.
     fn record_failure(&mut self, failure: &ReplicationError) -> Duration {
-        let (table, primary) = (self.table.name(), &self.context.primary.dc);
+        let table = self.table.name();
+        let primary = &self.context.primary.dc;
         if self.last_failure.replace(discriminant(failure)) != Some(discriminant(failure)) {
             warn!(%primary, error = %failure, "replication of {table} failed, using the last known ones");
         } else {

@@ -89,7 +89,8 @@ pub(super) fn plan<D: RecordDefinition>(
             (_, Some(theirs)) => pull.add(primary, &key, theirs),
             (Some(ours), None) => match (ours.kind, primary.may_have_forgotten(ours.time)) {
                 (ChangeKind::Set, true) if is_related => {
-                    let (kind, time) = (ChangeKind::Delete, ours.time.next());
+                    let kind = ChangeKind::Delete;
+                    let time = ours.time.next();
                     pull.add(local, &key, Change { kind, time });
                 }
                 (ChangeKind::Delete, true) => {}

@@ -52,7 +52,8 @@ struct Simulation {
 impl Simulation {
     fn new(seed: u64) -> Self {
         let mut primary = created(&CaConfiguration { lifetimes: LIFETIMES, ..Default::default() });
-        let (now, random) = (start(), SmallRng::seed_from_u64(seed));
+        let now = start();
+        let random = SmallRng::seed_from_u64(seed);
         let site = |number: usize| {
             let ca = match number {
                 0 => primary.clone(),
@@ -111,7 +112,8 @@ impl Simulation {
     fn run_leader(&mut self, site: usize) {
         let reaches = |other| self.has_servers(other) && self.are_connected(site, other);
         let primary = if reaches(self.primary) { self.primary } else { self.sites[site].primary };
-        let (has_servers, is_reachable) = (self.has_servers(site), reaches(primary));
+        let has_servers = self.has_servers(site);
+        let is_reachable = reaches(primary);
         if !has_servers || !is_reachable {
             return;
         }
@@ -120,7 +122,8 @@ impl Simulation {
         if site == primary {
             self.sites[site].ca = maintain(ca, at(home, self.now)).unwrap();
         } else if self.sites[primary].primary == primary {
-            let (own, names) = (ca.clone(), (&dc(site), &dc(primary)));
+            let own = ca.clone();
+            let names = (&dc(site), &dc(primary));
             self.sites[site].ca =
                 synchronize(Some(&own), &mut self.sites[primary].ca, names, self.now);
         }
@@ -128,7 +131,8 @@ impl Simulation {
 
     /// Returns whether the proxy has received something new.
     fn run_agent(&mut self, site: usize) -> bool {
-        let (has_servers, now) = (self.has_servers(site), self.now);
+        let has_servers = self.has_servers(site);
+        let now = self.now;
         let Site { ca, proxy, .. } = &mut self.sites[site];
         let has_new_roots = has_servers && proxy.roots != ca.bundle;
         if has_new_roots {
@@ -171,7 +175,8 @@ impl Simulation {
             let pairs = self.pairs();
             for &(a, b) in pairs.iter().filter(|_| changed > 0 || pairs != before || step % 48 == 0)
             {
-                let (verifier, peer) = (&self.sites[a].proxy, &self.sites[b].proxy);
+                let verifier = &self.sites[a].proxy;
+                let peer = &self.sites[b].proxy;
                 let is_accepted = accepts(&verifier.roots, &peer.leaf, self.now);
                 assert!(is_accepted, "step {step}: {} rejects the leaf of {}", dc(a), dc(b));
             }

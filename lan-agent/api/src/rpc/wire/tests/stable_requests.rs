@@ -257,7 +257,8 @@ fn prepared_query_encoding_is_stable() {
 #[test]
 fn union_and_failover_encoding_is_stable() {
     let dc = Datacenter::new("dc2").unwrap();
-    let (selection, form) = (Selection::default(), AnswerFormat::Json);
+    let selection = Selection::default();
+    let form = AnswerFormat::Json;
     let lookup = CatalogLookup { subject: LookupSubject::Nodes, selection, format: form };
     let union =
         UnionLookup { datacenters: vec![dc.clone()], lookup, seen: [(dc.clone(), 7)].into() };

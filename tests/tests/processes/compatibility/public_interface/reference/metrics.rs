@@ -17,7 +17,8 @@ fn page_has_every_metric() {
             rows.extend(declarations(rest.split("\n}").next().unwrap()));
         }
     }
-    let (mut text, mut section) = (String::new(), "");
+    let mut text = String::new();
+    let mut section = "";
     for (name, row) in &rows {
         let topic = name.split('.').nth(1).unwrap();
         if topic != section {
@@ -31,7 +32,8 @@ fn page_has_every_metric() {
 
 /// Returns the name and the row of each metric in a call of the macro.
 fn declarations(block: &str) -> Vec<(String, String)> {
-    let (mut found, mut help) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut help = Vec::new();
     for line in block.lines().map(str::trim) {
         if let Some(text) = line.strip_prefix("/// ") {
             help.push(text);

@@ -60,7 +60,8 @@ fn sync(primary: &mut ReplicatedState, secondary: &mut ReplicatedState) -> (usiz
     let SyncPlan { pull: take, push: give_back } =
         plan_for(primary, secondary, &PrimaryVersion::Current);
     for changes in give_back.iter() {
-        let (from, changes) = ("dc2".parse().unwrap(), changes.encode());
+        let from = "dc2".parse().unwrap();
+        let changes = changes.encode();
         let op = WriteOp::from_operation(&Operation::Write(RecordWrite::ConfigRecover {
             from,
             changes,
@@ -117,7 +118,8 @@ fn names(state: &ReplicatedState) -> Vec<String> {
 
 /// A primary with the entries `web` and `api`, and a secondary that has replicated them.
 fn pair() -> (ReplicatedState, ReplicatedState) {
-    let (mut primary, mut secondary) = (ReplicatedState::default(), ReplicatedState::default());
+    let mut primary = ReplicatedState::default();
+    let mut secondary = ReplicatedState::default();
     write(&mut primary, 1_001, &set("web", 1));
     write(&mut primary, 1_002, &set("api", 1));
     sync(&mut primary, &mut secondary);
@@ -340,7 +342,8 @@ fn data_of_an_earlier_version_replicates_and_survives_a_rebuild() {
     let earlier = |state: &ReplicatedState| {
         // Their snapshots have neither change times nor deletions.
         let rows = state.config_entries().all().map(|entry| {
-            let (created, modified) = (ChangeTime::UNKNOWN, ChangeTime::UNKNOWN);
+            let created = ChangeTime::UNKNOWN;
+            let modified = ChangeTime::UNKNOWN;
             StoredRecord::of(&ConfigEntry { created, modified, ..Record::clone(entry) })
         });
         let mut table = ConfigEntryTable::default();
@@ -357,7 +360,8 @@ fn data_of_an_earlier_version_replicates_and_survives_a_rebuild() {
     };
     let (mut primary, secondary) = pair();
     write(&mut primary, 2_000, &delete("web"));
-    let (mut upgraded, mut disconnected) = (earlier(&primary), earlier(&secondary));
+    let mut upgraded = earlier(&primary);
+    let mut disconnected = earlier(&secondary);
     assert_eq!(sync(&mut upgraded, &mut disconnected), (0, 1));
     assert_eq!(names(&disconnected), ["api"]);
     let mut rebuilt = ReplicatedState::default();
@@ -384,7 +388,8 @@ fn an_invalid_response_changes_nothing() {
 
 #[test]
 fn many_entries_are_split_into_several_commands() {
-    let (mut primary, mut secondary) = (ReplicatedState::default(), ReplicatedState::default());
+    let mut primary = ReplicatedState::default();
+    let mut secondary = ReplicatedState::default();
     write(&mut secondary, 1_000, &set("gone", 1));
     for number in 0..80 {
         let text = format!(

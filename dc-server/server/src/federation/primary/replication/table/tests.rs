@@ -40,7 +40,8 @@ fn delete(state: &mut ReplicatedState, time: u64, id: &str) {
 /// Runs one round of replication. Returns the numbers of changes that were restored and copied.
 fn sync(primary: &mut ReplicatedState, secondary: &mut ReplicatedState) -> (usize, usize) {
     let answers = QueryEngine::new("dc1".parse().unwrap());
-    let (state, authorizer) = (primary.clone().into(), Authorizer::unrestricted());
+    let state = primary.clone().into();
+    let authorizer = Authorizer::unrestricted();
     let Answer { meta, body, .. } = answers.answer(&state, &ACL.read(), &authorizer).unwrap();
     let SyncPlan { pull, push } = ACL.compare(secondary, &body, meta.index).unwrap().plan;
     for changes in push.iter() {
@@ -66,7 +67,8 @@ fn knows(state: &ReplicatedState, secret: &str) -> bool {
 
 #[test]
 fn tokens_survive_a_primary_that_lost_its_state() {
-    let (mut primary, mut secondary) = (ReplicatedState::default(), ReplicatedState::default());
+    let mut primary = ReplicatedState::default();
+    let mut secondary = ReplicatedState::default();
     set(&mut primary, 1_000, "a", "1");
     set(&mut primary, 1_001, "b", "1");
     assert_eq!(sync(&mut primary, &mut secondary), (0, 2));
@@ -82,7 +84,8 @@ fn tokens_survive_a_primary_that_lost_its_state() {
 
 #[test]
 fn deleted_tokens_are_rejected_everywhere_after_the_next_round() {
-    let (mut primary, mut secondary) = (ReplicatedState::default(), ReplicatedState::default());
+    let mut primary = ReplicatedState::default();
+    let mut secondary = ReplicatedState::default();
     set(&mut primary, 1_000, "a", "1");
     set(&mut primary, 1_001, "b", "1");
     sync(&mut primary, &mut secondary);
@@ -93,7 +96,8 @@ fn deleted_tokens_are_rejected_everywhere_after_the_next_round() {
 
 #[test]
 fn local_records_are_not_replicated() {
-    let (mut primary, mut secondary) = (ReplicatedState::default(), ReplicatedState::default());
+    let mut primary = ReplicatedState::default();
+    let mut secondary = ReplicatedState::default();
     for state in [&mut primary, &mut secondary] {
         let local = Token { accessor_id: "l".into(), local: true, ..Token::default() };
         let definition = AclDefinition::token(local);
@@ -127,7 +131,8 @@ proptest! {
     #[test]
     fn both_datacenters_converge(events in events()) {
         let ids = ["a", "b", "c", "d"];
-        let (mut primary, mut secondary) = (ReplicatedState::default(), ReplicatedState::default());
+        let mut primary = ReplicatedState::default();
+        let mut secondary = ReplicatedState::default();
         set(&mut primary, 1_000, "first", "");
         sync(&mut primary, &mut secondary);
         for (time, event) in (2_000..).zip(events) {

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use topology::{Datacenter, collect::CollectTree, duration};
 
 use super::{
-    signals::{evidence::TargetWitnesses, paths::PathCoverage},
+    signals::{evidence::TargetObservers, paths::PathCoverage},
     subject::FailoverSubject,
 };
 use crate::mesh::traffic::TrafficTotals;
@@ -106,7 +106,7 @@ pub struct UsageReport {
     /// For each service and datacenter with errors, what its own instances and its callers report.
     /// Only the leader has these reports.
     #[serde(default)]
-    pub errors: Vec<TargetWitnesses>,
+    pub errors: Vec<TargetObservers>,
     /// How many paths to instances that would take over are checked by agents; `None` if the report
     /// does not include that of the leader.
     #[serde(default)]

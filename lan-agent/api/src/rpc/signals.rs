@@ -20,14 +20,15 @@ pub enum SignalRequest {
     /// `/v1/federation/failover/errors`: the reported requests and errors of one service, or of all.
     ErrorRates { service: Option<Text>, scope: FederationScope },
     /// Returns what is reported about the local instances of these services, and of all services with errors.
-    ErrorWitnesses { services: Vec<Text> },
+    #[serde(rename = "error_witnesses")]
+    ErrorObservers { services: Vec<Text> },
 }
 
 impl SignalRequest {
     pub(super) fn effect(&self) -> Effect {
         match self {
             Self::CheckPaths(_) => Effect::Write,
-            Self::ErrorRates { .. } | Self::ErrorWitnesses { .. } => Effect::Read,
+            Self::ErrorRates { .. } | Self::ErrorObservers { .. } => Effect::Read,
         }
     }
 
@@ -35,7 +36,7 @@ impl SignalRequest {
         match self {
             Self::CheckPaths(_) => Priority::Essential,
             Self::ErrorRates { .. } => Priority::Normal,
-            Self::ErrorWitnesses { .. } => Priority::Internal,
+            Self::ErrorObservers { .. } => Priority::Internal,
         }
     }
 
@@ -43,7 +44,7 @@ impl SignalRequest {
         match self {
             Self::CheckPaths(check) => exact(Resource::Node, Access::Write, &check.node),
             Self::ErrorRates { .. } => Requirement::Filtered,
-            Self::ErrorWitnesses { .. } => Requirement::Server,
+            Self::ErrorObservers { .. } => Requirement::Server,
         }
     }
 

@@ -66,7 +66,7 @@ fn evidence(
     let key = (fold(service), dc.clone());
     let reported_in = |place: &Datacenter| {
         let targets = &facts.usage.get(place)?.as_ref().ok()?.errors;
-        targets.iter().find(|target| target.key == key).map(|target| &*target.witnesses)
+        targets.iter().find(|target| target.key == key).map(|target| &*target.observers)
     };
     let remote = reported_in(dc).filter(|_| dc != callers);
     Evidence::new(reported_in(callers).unwrap_or_default(), remote.unwrap_or_default())

@@ -2,7 +2,7 @@
 //! of a service in one datacenter. A pure state machine; `now` is the time since the start of the
 //! server.
 //!
-//! Each *witness* of a target has its own samples: the instances of the service, and each service that calls them. A
+//! Each *observer* of a target has its own samples: the instances of the service, and each service that calls them. A
 //! sample ends when it has [`SAMPLE_REQUESTS_MIN`] requests and covers the period of a report. So a quiet service has
 //! long samples, and is judged more slowly instead of less reliably.
 
@@ -18,7 +18,7 @@ use api::{
 use state::{caller_limits::LimitKey, catalog::FoldedKey};
 use topology::{Datacenter, duration::millis};
 
-use super::evidence::{ErrorSample, Reporter, SAMPLES_MAX, TargetWitnesses, Witness};
+use super::evidence::{ErrorSample, Observer, Reporter, SAMPLES_MAX, TargetObservers};
 
 /// Minimum number of requests in a sample. With fewer, chance would decide whether a sample has errors.
 const SAMPLE_REQUESTS_MIN: u64 = 30;
@@ -30,40 +30,40 @@ const REPORT_PERIOD: Duration = Duration::from_secs(5);
 /// little early still ends a sample.
 const SAMPLE_TIME_MIN: Duration = Duration::from_millis(4500);
 
-/// After this time without requests, a witness no longer counts as current, and its next report begins a new
+/// After this time without requests, an observer no longer counts as current, and its next report begins a new
 /// series.
 const SILENCE_MAX: Duration = Duration::from_secs(2 * 60);
 
-/// How long a silent witness is remembered. A drain needs the old error rate of the drained datacenter, which
+/// How long a silent observer is remembered. A drain needs the old error rate of the drained datacenter, which
 /// gets no requests any more, to compare the receivers with it.
 const MEMORY: Duration = Duration::from_secs(60 * 60);
 
 /// The recent period that the error rates in the status and the metrics cover.
 pub(super) const STATUS_WINDOW: Duration = Duration::from_secs(30);
 
-/// Maximum number of witnesses of all targets, which take about 100 MiB.
-const WITNESSES_MAX: usize = 200_000;
-/// Maximum number of witnesses (services that report errors of a target) for one token that may not
+/// Maximum number of observers of all targets, which take about 100 MiB.
+const OBSERVERS_MAX: usize = 200_000;
+/// Maximum number of observers (services that report errors of a target) for one token that may not
 /// write all services. It leaves room for the reports of other tokens.
-const TOKEN_WITNESSES_MAX: usize = 20_000;
-/// Maximum number of witnesses of one target. The service's own reports are accepted even beyond it.
-const TARGET_WITNESSES_MAX: usize = 64;
-/// Maximum number of witnesses of one target for one token that may not write all services.
-const TARGET_TOKEN_WITNESSES_MAX: usize = 8;
+const TOKEN_OBSERVERS_MAX: usize = 20_000;
+/// Maximum number of observers of one target. The service's own reports are accepted even beyond it.
+const TARGET_OBSERVERS_MAX: usize = 64;
+/// Maximum number of observers of one target for one token that may not write all services.
+const TARGET_TOKEN_OBSERVERS_MAX: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct ErrorTable {
-    /// The witnesses of each target, by the name of the calling service. The target's own instances have the
+    /// The observers of each target, by the name of the calling service. The target's own instances have the
     /// empty name.
-    targets: BTreeMap<LimitKey, BTreeMap<FoldedKey, WitnessSeries>>,
-    /// The targets with a witness whose last sample has errors. Targets that have recovered remain
+    targets: BTreeMap<LimitKey, BTreeMap<FoldedKey, ObserverSeries>>,
+    /// The targets with an observer whose last sample has errors. Targets that have recovered remain
     /// until the next call of `suspects`.
     suspects: BTreeSet<LimitKey>,
-    /// How many of the witnesses in `targets` each token has created. All trusted tokens share one
+    /// How many of the observers in `targets` each token has created. All trusted tokens share one
     /// entry.
     created: BTreeMap<Reporter, usize>,
-    /// The total number of witnesses in `targets`.
-    witnesses: usize,
+    /// The total number of observers in `targets`.
+    observers: usize,
 }
 
 /// The requests to a target in the [`STATUS_WINDOW`].
@@ -76,8 +76,8 @@ pub(super) struct RecentCounts {
 }
 
 #[derive(Debug)]
-struct WitnessSeries {
-    /// The token whose report created this witness, and against whose limits it counts.
+struct ObserverSeries {
+    /// The token whose report created this observer, and against whose limits it counts.
     creator: Reporter,
     /// The completed samples, newest first; at most [`SAMPLES_MAX`].
     samples: VecDeque<Sample>,
@@ -116,69 +116,69 @@ impl ErrorTable {
         let upstreams = report.upstreams.iter().map(|(dc, service, traffic)| {
             ((fold(service), dc.clone()), caller.clone(), traffic.counts)
         });
-        for (key, witness, counts) in
+        for (key, observer, counts) in
             upstreams.chain([inbound]).filter(|(_, _, counts)| !counts.is_empty())
         {
-            let Some(series) = self.series(&key, witness, reporter, now) else { continue };
+            let Some(series) = self.series(&key, observer, reporter, now) else { continue };
             if series.add(counts, reporter, now) && series.has_errors() {
                 self.suspects.insert(key);
             }
         }
     }
 
-    /// Returns the series of a witness, and creates it if it is new; `None` if a limit leaves no room for it.
-    /// `witness` is the name of the calling service, or empty for the target's own instances.
+    /// Returns the series of an observer, and creates it if it is new; `None` if a limit leaves no room for it.
+    /// `observer` is the name of the calling service, or empty for the target's own instances.
     fn series(
         &mut self,
         key: &LimitKey,
-        witness: FoldedKey,
+        observer: FoldedKey,
         reporter: Reporter,
         now: Duration,
-    ) -> Option<&mut WitnessSeries> {
+    ) -> Option<&mut ObserverSeries> {
         let known = self.targets.get(key);
-        if known.is_none_or(|witnesses| !witnesses.contains_key(&witness)) {
+        if known.is_none_or(|observers| !observers.contains_key(&observer)) {
             let peers = || known.into_iter().flat_map(BTreeMap::values);
-            let is_own = witness.is_empty() || witness == key.0;
+            let is_own = observer.is_empty() || observer == key.0;
             let token_has_room = reporter == Reporter::Trusted
-                || (self.created.get(&reporter).is_none_or(|it| *it < TOKEN_WITNESSES_MAX)
+                || (self.created.get(&reporter).is_none_or(|it| *it < TOKEN_OBSERVERS_MAX)
                     && peers().filter(|it| it.creator == reporter).count()
-                        < TARGET_TOKEN_WITNESSES_MAX);
-            let has_room = self.witnesses < WITNESSES_MAX
-                && (is_own || peers().count() < TARGET_WITNESSES_MAX);
+                        < TARGET_TOKEN_OBSERVERS_MAX);
+            let has_room = self.observers < OBSERVERS_MAX
+                && (is_own || peers().count() < TARGET_OBSERVERS_MAX);
             if !(token_has_room && has_room) {
                 return None;
             }
             *self.created.entry(reporter).or_default() += 1;
-            self.witnesses += 1;
+            self.observers += 1;
         }
-        let witnesses = self.targets.entry(key.clone()).or_default();
-        Some(witnesses.entry(witness).or_insert_with(|| WitnessSeries::new(reporter, now)))
+        let observers = self.targets.entry(key.clone()).or_default();
+        Some(observers.entry(observer).or_insert_with(|| ObserverSeries::new(reporter, now)))
     }
 
-    /// Forgets the witnesses that have been silent for `MEMORY`.
+    /// Forgets the observers that have been silent for `MEMORY`.
     pub(super) fn expire(&mut self, now: Duration) {
         self.created.clear();
-        self.targets.retain(|_, witnesses| {
-            witnesses.retain(|_, series| now < series.open.ended + MEMORY);
-            witnesses.values().for_each(|it| *self.created.entry(it.creator).or_default() += 1);
-            !witnesses.is_empty()
+        self.targets.retain(|_, observers| {
+            observers.retain(|_, series| now < series.open.ended + MEMORY);
+            observers.values().for_each(|it| *self.created.entry(it.creator).or_default() += 1);
+            !observers.is_empty()
         });
-        self.witnesses = self.created.values().sum();
+        self.observers = self.created.values().sum();
     }
 
-    /// Returns the targets with a witness whose last sample has errors, even if that witness has
+    /// Returns the targets with an observer whose last sample has errors, even if that observer has
     /// become silent.
     pub(super) fn suspects(&mut self) -> impl Iterator<Item = &LimitKey> {
-        let witnesses =
+        let observers =
             |key: &LimitKey| self.targets.get(key).into_iter().flat_map(BTreeMap::values);
-        self.suspects.retain(|key| witnesses(key).any(WitnessSeries::has_errors));
+        self.suspects.retain(|key| observers(key).any(ObserverSeries::has_errors));
         self.suspects.iter()
     }
 
-    pub(super) fn witnesses(&self, key: &LimitKey, now: Duration) -> TargetWitnesses {
+    pub(super) fn observers(&self, key: &LimitKey, now: Duration) -> TargetObservers {
         let all = self.targets.get(key).into_iter().flatten();
-        let witnesses = all.filter_map(|(caller, series)| {
-            Some(Witness {
+        let observers = all.filter_map(|(caller, series)| {
+            Some(Observer {
                 caller: (!caller.is_empty() && *caller != key.0).then(|| caller.clone()),
                 reporter: series.samples.front()?.source.0,
                 is_current: now < series.open.ended + SILENCE_MAX,
@@ -186,14 +186,14 @@ impl ErrorTable {
                 clean_requests: series.clean_requests,
             })
         });
-        TargetWitnesses { key: key.clone(), witnesses: witnesses.collect() }
+        TargetObservers { key: key.clone(), observers: observers.collect() }
     }
 
     /// Returns the targets that have had requests in the [`STATUS_WINDOW`].
     pub(super) fn recent(&self, now: Duration) -> impl Iterator<Item = (&LimitKey, RecentCounts)> {
-        self.targets.iter().filter_map(move |(key, witnesses)| {
+        self.targets.iter().filter_map(move |(key, observers)| {
             let mut sums = RecentCounts::default();
-            for (caller, series) in witnesses {
+            for (caller, series) in observers {
                 let sum = if caller.is_empty() { &mut sums.instances } else { &mut sums.callers };
                 for (_, counts) in series.recent.iter().filter(|(at, _)| now < *at + STATUS_WINDOW)
                 {
@@ -205,14 +205,14 @@ impl ErrorTable {
     }
 }
 
-impl WitnessSeries {
+impl ObserverSeries {
     fn new(creator: Reporter, now: Duration) -> Self {
         let open = Sample::new(now.saturating_sub(REPORT_PERIOD), creator);
         Self { creator, samples: VecDeque::new(), open, clean_requests: 0, recent: VecDeque::new() }
     }
 
     /// Adds a report to the open sample and the recent counts. Returns whether that has completed the sample.
-    /// If the witness has been silent for [`SILENCE_MAX`], first discards the whole series and begins a new
+    /// If the observer has been silent for [`SILENCE_MAX`], first discards the whole series and begins a new
     /// one.
     fn add(&mut self, counts: RequestCounts, reporter: Reporter, now: Duration) -> bool {
         if now >= self.open.ended + SILENCE_MAX {

@@ -1,8 +1,8 @@
 //! Whether the reports about a target prove that it answers with errors. Pure functions.
 //!
-//! A *target* is the instances of a service in one datacenter. A *witness* reports on the target:
+//! A *target* is the instances of a service in one datacenter. An *observer* reports on the target:
 //! its own instances, or a service that calls them. A *sample* counts the requests and errors that
-//! one witness has reported in one period.
+//! one observer has reported in one period.
 //!
 //! Any service can claim that its calls fail, and a broken caller really sees errors. So errors only count if most
 //! callers see them, and if they are confirmed in one of these ways:
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use state::caller_limits::LimitKey;
 use topology::{collect::CollectTree, duration::millis};
 
-/// The number of samples that are kept for each witness. Errors must last through all of them before lookups
+/// The number of samples that are kept for each observer. Errors must last through all of them before lookups
 /// move.
 pub(super) const SAMPLES_MAX: usize = 3;
 
@@ -27,7 +27,7 @@ pub(super) const SAMPLES_MAX: usize = 3;
 const ERROR_RATE_MIN: f64 = 0.05;
 const ERRORS_MIN: u64 = 3;
 
-/// Errors have ended if a witness has seen none where its earlier rate predicts this many: at a rate of 20 %,
+/// Errors have ended if an observer has seen none where its earlier rate predicts this many: at a rate of 20 %,
 /// after 70 clean requests. That happens by chance less than once in 100,000 times.
 const MISSING_ERRORS: f64 = 14.0;
 
@@ -48,23 +48,24 @@ pub enum Reporter {
 
 /// What one datacenter has been told about a target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TargetWitnesses {
+pub struct TargetObservers {
     pub key: LimitKey,
-    pub witnesses: Vec<Witness>,
+    #[serde(rename = "witnesses")]
+    pub observers: Vec<Observer>,
 }
 
 /// A source of reports about a target: the target's own instances, or one service that calls them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Witness {
+pub struct Observer {
     /// The calling service; `None` if the service reports about itself.
     pub caller: Option<Text>,
     pub reporter: Reporter,
-    /// Whether the witness has reported requests recently. In the evidence, silent witnesses only
+    /// Whether the observer has reported requests recently. In the evidence, silent observers only
     /// count for [`Evidence::last_known_rate`].
     pub is_current: bool,
     /// The completed samples, newest first.
     pub samples: Vec<ErrorSample>,
-    /// The number of requests that the witness has reported since its last report with an error.
+    /// The number of requests that the observer has reported since its last report with an error.
     pub clean_requests: u64,
 }
 
@@ -87,21 +88,21 @@ pub enum Doubt {
     Unconfirmed,
 }
 
-/// The witnesses that count for the callers of one datacenter.
+/// The observers that count for the callers of one datacenter.
 #[derive(Debug, Clone, Default)]
-pub struct Evidence(Vec<Witness>);
+pub struct Evidence(Vec<Observer>);
 
 impl Evidence {
-    /// Selects the witnesses that count. `local` are those in the callers' datacenter, and `remote` those in
+    /// Selects the observers that count. `local` are those in the callers' datacenter, and `remote` those in
     /// the target's datacenter. Remote callers only count if there are no current local ones, because they do
     /// not see errors that come from the link between the datacenters.
-    pub fn new(local: &[Witness], remote: &[Witness]) -> Self {
+    pub fn new(local: &[Observer], remote: &[Observer]) -> Self {
         let has_callers = local.iter().any(|it| it.is_current && it.caller.is_some());
         let remote = remote.iter().filter(|it| !has_callers || it.caller.is_none());
         Self(local.iter().chain(remote).filter(|it| !it.samples.is_empty()).cloned().collect())
     }
 
-    /// Returns the lowest error rate, from 0 to 1, of the current witnesses that have failed
+    /// Returns the lowest error rate, from 0 to 1, of the current observers that have failed
     /// steadily in their last `samples` samples, if most callers agree and the errors are
     /// confirmed. Otherwise returns what is missing.
     pub fn lasting_errors(&self, samples: usize) -> Result<f64, Doubt> {
@@ -119,8 +120,8 @@ impl Evidence {
         is_confirmed.then(|| lowest_rate(&failing, samples)).ok_or(Doubt::Unconfirmed)
     }
 
-    /// Returns the lowest error rate, from 0 to 1, of the current witnesses that have not
-    /// recovered, while these still confirm errors; `None` once too many witnesses have recovered
+    /// Returns the lowest error rate, from 0 to 1, of the current observers that have not
+    /// recovered, while these still confirm errors; `None` once too many observers have recovered
     /// or become silent.
     pub(super) fn remaining_errors(&self) -> Option<f64> {
         let failing = Vec::from_iter(self.current().filter(|it| !it.has_recovered()));
@@ -129,12 +130,12 @@ impl Evidence {
 
     /// Returns whether moving lookups to this target would not help: in each of its last `samples`
     /// samples, it has errors at more than a third of `rate`, the error rate of the target that the
-    /// lookups leave. Only witnesses whose last sample began at most `within` ago count as failing.
+    /// lookups leave. Only observers whose last sample began at most `within` ago count as failing.
     /// The errors must be reported by the service itself, or by a majority of callers that is more
     /// than a single ordinary token.
     pub(super) fn is_as_bad_as(&self, rate: f64, samples: usize, within: Duration) -> bool {
         let is_bad = |it: &ErrorSample| it.has_errors() && it.rate() * CLEARLY_WORSE > rate;
-        let is_failing = |it: &&Witness| {
+        let is_failing = |it: &&Observer| {
             it.samples.get(..samples).is_some_and(|last| last.iter().all(is_bad))
                 && it.samples[0].began_ms <= millis(within)
         };
@@ -146,32 +147,32 @@ impl Evidence {
             || (is_confirmed && callers > self.voices(|last| !is_bad(last)))
     }
 
-    /// Returns whether any current witness has a sample that ended at most `within` ago.
+    /// Returns whether any current observer has a sample that ended at most `within` ago.
     pub(super) fn has_sample(&self, within: Duration) -> bool {
         self.current().any(|it| it.samples[0].ended_ms <= millis(within))
     }
 
-    /// Returns the highest error rate, from 0 to 1, that any witness has over all its samples
-    /// together; 0 without witnesses. Witnesses that have become silent count, too.
+    /// Returns the highest error rate, from 0 to 1, that any observer has over all its samples
+    /// together; 0 without observers. Observers that have become silent count, too.
     pub fn last_known_rate(&self) -> f64 {
         self.0.iter().map(|it| lowest_rate(&[it], SAMPLES_MAX)).fold(0.0, f64::max)
     }
 
-    fn current(&self) -> impl Iterator<Item = &Witness> {
-        self.0.iter().filter(|witness| witness.is_current)
+    fn current(&self) -> impl Iterator<Item = &Observer> {
+        self.0.iter().filter(|observer| observer.is_current)
     }
 
     /// Counts the current, independent callers whose last sample meets a condition.
     fn voices(&self, condition: impl Fn(&ErrorSample) -> bool) -> usize {
-        voices(self.current().filter(|witness| condition(&witness.samples[0])))
+        voices(self.current().filter(|observer| condition(&observer.samples[0])))
     }
 
     /// Returns whether errors are confirmed in one of the ways that the module documentation lists. `failing`
-    /// are the witnesses that claim the errors, and `agreeing` all witnesses that see errors now.
-    fn is_confirmed(&self, failing: &[&Witness], agreeing: &[&Witness]) -> bool {
+    /// are the observers that claim the errors, and `agreeing` all observers that see errors now.
+    fn is_confirmed(&self, failing: &[&Observer], agreeing: &[&Observer]) -> bool {
         let is_contradicted =
             self.current().any(|it| it.caller.is_none() && !agreeing.contains(&it));
-        let needs_no_other = |it: &&Witness| {
+        let needs_no_other = |it: &&Observer| {
             it.caller.is_none() || (it.reporter == Reporter::Trusted && !is_contradicted)
         };
         failing.iter().any(needs_no_other)
@@ -179,28 +180,28 @@ impl Evidence {
     }
 }
 
-/// Counts the independent callers among the witnesses. Callers with the same ordinary token count once,
+/// Counts the independent callers among the observers. Callers with the same ordinary token count once,
 /// because one token may be valid for many service names.
-fn voices<'a>(witnesses: impl Iterator<Item = &'a Witness>) -> usize {
-    let voices = witnesses.filter_map(|witness| {
-        let caller = witness.caller.as_ref()?;
-        Some((witness.reporter, (witness.reporter == Reporter::Trusted).then_some(caller)))
+fn voices<'a>(observers: impl Iterator<Item = &'a Observer>) -> usize {
+    let voices = observers.filter_map(|observer| {
+        let caller = observer.caller.as_ref()?;
+        Some((observer.reporter, (observer.reporter == Reporter::Trusted).then_some(caller)))
     });
     voices.collect_set().len()
 }
 
 /// Returns the lowest error rate that any reporting service has over its last `samples` samples, or
 /// 1 if no service reports. With the lowest rate, one false report cannot raise the result.
-fn lowest_rate(witnesses: &[&Witness], samples: usize) -> f64 {
-    let rate = |witness: &&Witness| {
-        let last = || witness.samples.iter().take(samples);
+fn lowest_rate(observers: &[&Observer], samples: usize) -> f64 {
+    let rate = |observer: &&Observer| {
+        let last = || observer.samples.iter().take(samples);
         let errors: f64 = last().map(|sample| sample.errors as f64).sum();
         errors / last().map(|sample| sample.requests as f64).sum::<f64>().max(1.0)
     };
-    witnesses.iter().map(rate).fold(1.0, f64::min)
+    observers.iter().map(rate).fold(1.0, f64::min)
 }
 
-impl Witness {
+impl Observer {
     /// Returns whether each of the last `samples` samples has errors, with at least a third of the highest
     /// rate among them. That excludes a short burst, such as a restart, which reaches into the neighbouring
     /// samples with far fewer errors.
@@ -210,7 +211,7 @@ impl Witness {
         last.iter().all(|sample| sample.has_errors() && sample.rate() * CLEARLY_WORSE >= highest)
     }
 
-    /// Returns whether the witness's errors have ended: its last two samples are below half of
+    /// Returns whether the observer's errors have ended: its last two samples are below half of
     /// [`ERROR_RATE_MIN`], or it has had a long run without errors ([`MISSING_ERRORS`]). The second rule is
     /// needed because few requests remain after a move, so two samples take long.
     fn has_recovered(&self) -> bool {
@@ -224,19 +225,19 @@ fn highest_rate(samples: &[ErrorSample]) -> f64 {
     samples.iter().map(ErrorSample::rate).fold(0.0, f64::max)
 }
 
-impl TargetWitnesses {
+impl TargetObservers {
     pub(super) fn has_errors(&self) -> bool {
-        self.witnesses.iter().any(|it| it.samples.first().is_some_and(ErrorSample::has_errors))
+        self.observers.iter().any(|it| it.samples.first().is_some_and(ErrorSample::has_errors))
     }
 
-    /// Returns the witnesses with the ages of their samples increased `by` the time since they were received.
-    pub(super) fn aged(&self, by: Duration) -> Vec<Witness> {
-        let mut witnesses = self.witnesses.clone();
-        for sample in witnesses.iter_mut().flat_map(|witness| &mut witness.samples) {
+    /// Returns the observers with the ages of their samples increased `by` the time since they were received.
+    pub(super) fn aged(&self, by: Duration) -> Vec<Observer> {
+        let mut observers = self.observers.clone();
+        for sample in observers.iter_mut().flat_map(|observer| &mut observer.samples) {
             sample.began_ms = sample.began_ms.saturating_add(millis(by));
             sample.ended_ms = sample.ended_ms.saturating_add(millis(by));
         }
-        witnesses
+        observers
     }
 }
 

@@ -1,6 +1,6 @@
 //! Requests about what callers experience: the reports of agents and proxies, and the error rates for operators.
 //!
-//! A *target* is the instances of a service in one datacenter. Its *witnesses* report its requests
+//! A *target* is the instances of a service in one datacenter. Its *observers* report its requests
 //! and errors: the instances themselves, and each service that calls them. The leader stores a
 //! *limit* for a target that agents cannot connect to, or whose lookups move away because of
 //! errors.
@@ -37,7 +37,7 @@ use topology::{
 use super::{
     error_moves::MoveNote,
     error_table::STATUS_WINDOW,
-    evidence::{Reporter, TargetWitnesses},
+    evidence::{Reporter, TargetObservers},
     paths::PathCoverage,
     probes,
 };
@@ -69,7 +69,7 @@ impl FailoverRequests {
             SignalRequest::ErrorRates { service, scope } => {
                 self.error_rates(request, service.as_ref(), *scope, authorizer).await
             }
-            SignalRequest::ErrorWitnesses { services } => self.local_witnesses(services),
+            SignalRequest::ErrorObservers { services } => self.local_observers(services),
         }
     }
 
@@ -126,22 +126,22 @@ impl FailoverRequests {
         self.failover.signals.errors.lock().record(&self.context.home, report, reporter, now);
     }
 
-    /// Returns, for each of at most `TARGETS_MAX` targets with errors, the witnesses that have
+    /// Returns, for each of at most `TARGETS_MAX` targets with errors, the observers that have
     /// reported to this server. Only the leader gets such reports.
-    pub(crate) fn suspect_witnesses(&self) -> Vec<TargetWitnesses> {
-        self.witnesses(self.suspects(&self.failover.view()))
+    pub(crate) fn suspect_observers(&self) -> Vec<TargetObservers> {
+        self.observers(self.suspects(&self.failover.view()))
     }
 
-    /// Answers a remote leader with the witnesses of local targets: the targets that `suspects`
+    /// Answers a remote leader with the observers of local targets: the targets that `suspects`
     /// returns, and the requested `services`.
-    fn local_witnesses(&self, services: &[Text]) -> Result<Answer, RpcError> {
+    fn local_observers(&self, services: &[Text]) -> Result<Answer, RpcError> {
         let home = &self.context.home;
         let mut keys = self.suspects(&self.failover.view());
         keys.retain(|(_, dc)| dc == home);
         keys.extend(
             services.iter().take(TARGETS_MAX).map(|service| (service.clone(), home.clone())),
         );
-        self.context.federation_answer(1, &self.witnesses(keys))
+        self.context.federation_answer(1, &self.observers(keys))
     }
 
     /// Returns at most `TARGETS_MAX` targets with errors in the local reports. Reports may name any
@@ -156,11 +156,11 @@ impl FailoverRequests {
             .collect_set()
     }
 
-    fn witnesses(&self, keys: BTreeSet<LimitKey>) -> Vec<TargetWitnesses> {
+    fn observers(&self, keys: BTreeSet<LimitKey>) -> Vec<TargetObservers> {
         let table = self.failover.signals.errors.lock();
         let now = self.failover.start.elapsed();
-        let all = keys.iter().map(|key| table.witnesses(key, now));
-        all.filter(|target| !target.witnesses.is_empty()).collect()
+        let all = keys.iter().map(|key| table.observers(key, now));
+        all.filter(|target| !target.observers.is_empty()).collect()
     }
 
     async fn error_rates(

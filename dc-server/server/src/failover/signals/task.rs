@@ -2,7 +2,7 @@
 //!
 //! A *limit* restricts the lookups of a *target*, the instances of a service in one datacenter. It
 //! records a failed *path* (local agents cannot connect to the target), a *move* of lookups away
-//! from the target because of errors, or both. *Witnesses* report the errors: the target's own
+//! from the target because of errors, or both. *Observers* report the errors: the target's own
 //! instances, and the services that call them.
 
 use std::{
@@ -29,7 +29,7 @@ use tracing::warn;
 use super::{
     announcements::Announcements,
     error_moves::{self, MoveFacts, MoveNote},
-    evidence::{Evidence, TargetWitnesses},
+    evidence::{Evidence, TargetObservers},
     paths::PathVerdict,
     probes::{LocalProxies, paths_of},
     requests::TARGETS_MAX,
@@ -47,7 +47,7 @@ use crate::{
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How often the paths are planned, old witnesses are forgotten, and the metrics are updated.
+/// How often the paths are planned, old observers are forgotten, and the metrics are updated.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How often the other datacenters are asked for the errors of their instances.
@@ -68,10 +68,10 @@ const BATCH_LEN: usize = 256;
 
 pub struct SignalRecorder {
     requests: Arc<FailoverRequests>,
-    /// The witnesses that remote datacenters have for their own instances, each with the time at which they
+    /// The observers that remote datacenters have for their own instances, each with the time at which they
     /// arrived here.
-    remote: Mutex<BTreeMap<LimitKey, (Instant, TargetWitnesses)>>,
-    /// The services whose witnesses are requested from remote datacenters even without errors, because a move
+    remote: Mutex<BTreeMap<LimitKey, (Instant, TargetObservers)>>,
+    /// The services whose observers are requested from remote datacenters even without errors, because a move
     /// depends on them.
     wanted: Mutex<BTreeSet<Text>>,
 }
@@ -281,9 +281,9 @@ impl SignalRecorder {
 
     fn evidence(&self, key: &LimitKey) -> Evidence {
         let failover = &self.requests.failover;
-        let local = failover.signals.errors.lock().witnesses(key, failover.start.elapsed());
+        let local = failover.signals.errors.lock().observers(key, failover.start.elapsed());
         let remote = self.remote.lock().get(key).map(|(at, target)| target.aged(at.elapsed()));
-        Evidence::new(&local.witnesses, &remote.unwrap_or_default())
+        Evidence::new(&local.observers, &remote.unwrap_or_default())
     }
 
     /// Asks the other datacenters for the errors of their instances every `EXCHANGE_INTERVAL`, and
@@ -301,14 +301,14 @@ impl SignalRecorder {
             let services = Vec::from_iter(self.wanted.lock().iter().take(TARGETS_MAX).cloned());
             let request_to = |dc: &Datacenter| RpcRequest {
                 dc: Some(dc.clone()),
-                ..context.internal_request(Operation::Signals(SignalRequest::ErrorWitnesses {
+                ..context.internal_request(Operation::Signals(SignalRequest::ErrorObservers {
                     services: services.clone(),
                 }))
             };
             for (dc, answer) in
                 context.ask_datacenters(&context.remote_datacenters(), request_to).await
             {
-                let Ok(targets) = answer.and_then(|it| decode::<Vec<TargetWitnesses>>(&it)) else {
+                let Ok(targets) = answer.and_then(|it| decode::<Vec<TargetObservers>>(&it)) else {
                     continue;
                 };
                 let mut remote = self.remote.lock();

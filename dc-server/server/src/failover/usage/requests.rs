@@ -91,7 +91,7 @@ impl FailoverRequests {
         usage.limited_services = limited.count();
         if self.context.raft.is_leader() {
             usage.traffic = self.traffic.totals(Instant::now());
-            usage.errors = self.suspect_witnesses();
+            usage.errors = self.suspect_observers();
             usage.paths = Some(self.path_coverage());
         }
         usage.intermediate_life_ms = state.mesh_ca().get().and_then(|ca| {

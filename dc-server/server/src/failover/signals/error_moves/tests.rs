@@ -115,12 +115,12 @@ impl Loop {
     }
 
     fn decide(&mut self) {
-        let witnesses =
-            |number| self.table.witnesses(&("api".into(), dc(number)), self.now).witnesses;
+        let observers =
+            |number| self.table.observers(&("api".into(), dc(number)), self.now).observers;
         let facts = MoveFacts {
             policy: &self.policy,
             statuses: &self.statuses,
-            evidence: &[1, 2].map(|number| Evidence::new(&witnesses(number), &[])),
+            evidence: &[1, 2].map(|number| Evidence::new(&observers(number), &[])),
             source: 0,
             has_room: true,
             unchanged_for: self.now - self.changed_at,
@@ -194,10 +194,10 @@ fn an_overloaded_receiver_stops_the_move_once() {
 fn a_receiver_does_not_pass_its_overload_on() {
     let mut run = Loop::new(0);
     run.run(3, DC1_FAILS);
-    let witnesses = run.table.witnesses(&("api".into(), dc(1)), run.now).witnesses;
+    let observers = run.table.observers(&("api".into(), dc(1)), run.now).observers;
     // The failing target is the second of three here.
     let mut statuses = [target(10); 3];
-    let evidence = [Evidence::default(), Evidence::new(&witnesses, &[]), Evidence::default()];
+    let evidence = [Evidence::default(), Evidence::new(&observers, &[]), Evidence::default()];
     let mut decide = |first: TargetStatus| {
         statuses[0] = first;
         let policy = &run.policy;

@@ -2,18 +2,18 @@
 
 pub(super) mod create;
 
-use std::io::Write;
+use std::{collections::BTreeMap, io::Write};
 
+use answers::access::IntentionCheck;
 use anyhow::{Context, bail, ensure};
+use api::intention::{Intention, IntentionAction};
 use host::log::escape::escape;
 use hyper::StatusCode;
-use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
-use topology::collect::CollectTree;
 
 use super::{
     ArgumentCount, CliCommand, FILTER, Invocation,
-    response::{ReadResponse, list, plain, text},
+    response::ReadResponse,
     table::{self, row},
     usage_error,
 };
@@ -69,11 +69,11 @@ fn is_allowed(call: &Invocation<'_>) -> anyhow::Result<bool> {
     for name in ["path", "method", "header"] {
         query.extend(call.args.values(name).map(|value| (name, value)));
     }
-    let answer: Value = call
+    let check: IntentionCheck = call
         .client()?
         .get(&format!("{INTENTIONS}/check"), &query)
         .read_json("Error checking the connection")?;
-    Ok(answer["Allowed"] == true)
+    Ok(check.allowed)
 }
 
 pub(super) const DELETE: CliCommand = CliCommand {
@@ -89,9 +89,9 @@ pub(super) const DELETE: CliCommand = CliCommand {
 fn delete(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
     let intention = find(&mut client, &call.args.positional)?;
-    let source = service(&intention, "Source");
-    let destination = service(&intention, "Destination");
-    client.delete(EXACT, &pair(&source, &destination)).read_body("Error deleting the intention")?;
+    client
+        .delete(EXACT, &pair(&source(&intention), &destination(&intention)))
+        .read_body("Error deleting the intention")?;
     call.print("Intention deleted.")
 }
 
@@ -107,17 +107,19 @@ pub(super) const GET: CliCommand = CliCommand {
 
 fn get(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let intention = find(&mut call.client()?, &call.args.positional)?;
-    let field = |name| text(&intention, name).to_owned();
     let mut fields = vec![
-        ("Source".to_owned(), service(&intention, "Source")),
-        ("Destination".to_owned(), service(&intention, "Destination")),
+        ("Source".to_owned(), source(&intention)),
+        ("Destination".to_owned(), destination(&intention)),
         ("Action".to_owned(), effect(&intention)),
     ];
-    let optional = ["ID", "Description"].map(|name| (name.to_owned(), field(name)));
-    fields.extend(optional.into_iter().filter(|(_, value)| !value.is_empty()));
-    let meta = intention["Meta"].as_object().into_iter().flatten().collect_map();
-    fields.extend(meta.into_iter().map(|(key, value)| (format!("Meta[{key}]"), plain(value))));
-    fields.extend(rfc_850(&field("CreatedAt")).map(|time| ("Created At".to_owned(), time)));
+    for (name, value) in [("ID", &intention.id), ("Description", &intention.description)] {
+        if !value.is_empty() {
+            fields.push((name.to_owned(), value.to_string()));
+        }
+    }
+    let meta = intention.meta.iter().flatten();
+    fields.extend(meta.map(|(key, value)| (format!("Meta[{key}]"), value.to_string())));
+    fields.extend(rfc_850(&intention.created_at).map(|time| ("Created At".to_owned(), time)));
     let rows = fields.iter().map(|(name, value)| row([&format!("{name}:"), value]));
     call.print(table::columns(&rows.collect::<Vec<_>>()))
 }
@@ -144,7 +146,7 @@ pub(super) const LIST: CliCommand = CliCommand {
 fn list_all(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let filter = call.filter()?;
     let query = filter.as_deref().map(|filter| ("filter", filter));
-    let intentions: Vec<Value> = call
+    let intentions: Vec<Intention> = call
         .client()?
         .get(INTENTIONS, query.as_slice())
         .read_json("Failed to retrieve the intentions list")?;
@@ -155,11 +157,11 @@ fn list_all(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     call.print(table::format(
         intentions,
         &[
-            ("ID", &|it| text(it, "ID").to_owned()),
-            ("Source", &|it| service(it, "Source")),
+            ("ID", &|it| it.id.to_string()),
+            ("Source", &source),
             ("Action", &effect),
-            ("Destination", &|it| service(it, "Destination")),
-            ("Precedence", &|it| plain(&it["Precedence"])),
+            ("Destination", &destination),
+            ("Precedence", &|it| it.precedence.to_string()),
         ],
     ))
 }
@@ -188,15 +190,15 @@ fn list_matching(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         "Error: only one of -source or -destination may be specified"
     );
     let side = if is_source { "source" } else { "destination" };
-    let matches: Value = call
+    let matches: BTreeMap<String, Option<Vec<Intention>>> = call
         .client()?
         .get(&format!("{INTENTIONS}/match"), &[("by", side), ("name", name)])
         .read_json("Error matching the connection")?;
-    list(&matches, name).iter().try_for_each(|intention| call.print(summary(intention)))
+    matches.values().flatten().flatten().try_for_each(|intention| call.print(summary(intention)))
 }
 
 /// Reads the intention that the arguments name: by its ID, or by source and destination.
-fn find(client: &mut ApiClient, arguments: &[String]) -> anyhow::Result<Value> {
+fn find(client: &mut ApiClient, arguments: &[String]) -> anyhow::Result<Intention> {
     match arguments {
         [id] => read(client, &format!("{INTENTIONS}/{id}"), &[])?
             .with_context(|| format!("Error: Intention with ID {id:?} not found.")),
@@ -215,7 +217,7 @@ fn read(
     client: &mut ApiClient,
     path: &str,
     query: &[(&str, &str)],
-) -> anyhow::Result<Option<Value>> {
+) -> anyhow::Result<Option<Intention>> {
     match client.get(path, query) {
         Ok(response) if response.status == StatusCode::NOT_FOUND => Ok(None),
         response => response.read_json("Error reading the intention").map(Some),
@@ -226,27 +228,36 @@ fn pair<'a>(source: &'a str, destination: &'a str) -> [(&'static str, &'a str); 
     [("source", source), ("destination", destination)]
 }
 
-/// Returns the name of the `Source` or the `Destination`, with its namespace unless that is the default one.
-fn service(intention: &Value, side: &str) -> String {
-    let name = text(intention, &format!("{side}Name"));
-    match text(intention, &format!("{side}NS")) {
+fn source(intention: &Intention) -> String {
+    qualified(&intention.source_namespace, &intention.source_name)
+}
+
+fn destination(intention: &Intention) -> String {
+    qualified(&intention.destination_namespace, &intention.destination_name)
+}
+
+/// Returns the name of a service, with its namespace unless that is the default namespace.
+fn qualified(namespace: &str, name: &str) -> String {
+    match namespace {
         "" | "default" => name.to_owned(),
-        namespace => format!("{namespace}/{name}"),
+        _ => format!("{namespace}/{name}"),
     }
 }
 
 /// Returns the action, or the number of permissions for single requests.
-fn effect(intention: &Value) -> String {
-    match list(intention, "Permissions").len() {
-        0 => text(intention, "Action").to_owned(),
-        1 => "1 permission".to_owned(),
-        count => format!("{count} permissions"),
+fn effect(intention: &Intention) -> String {
+    match (intention.permissions.len(), intention.action) {
+        (0, Some(IntentionAction::Allow)) => "allow".to_owned(),
+        (0, Some(IntentionAction::Deny)) => "deny".to_owned(),
+        (0, None) => String::new(),
+        (1, _) => "1 permission".to_owned(),
+        (count, _) => format!("{count} permissions"),
     }
 }
 
 /// Returns a line such as `web => db (allow)`.
-fn summary(intention: &Value) -> String {
-    let source = service(intention, "Source");
-    let destination = service(intention, "Destination");
-    escape(&format!("{source} => {destination} ({})", effect(intention))).into_owned()
+fn summary(intention: &Intention) -> String {
+    let line =
+        format!("{} => {} ({})", source(intention), destination(intention), effect(intention));
+    escape(&line).into_owned()
 }

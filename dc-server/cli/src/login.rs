@@ -6,9 +6,10 @@ use std::{
     path::Path,
 };
 
+use answers::access::TokenSecret;
 use anyhow::{Context, bail, ensure};
 use host::files::{PRIVATE_FILE_MODE, new_file::NewFile};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{CliCommand, Invocation, response::ReadResponse, usage_error};
 use crate::api_client::ApiClient;
@@ -55,11 +56,11 @@ fn login(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let created = create_sink(&sink).with_context(|| format!("cannot write {}", sink.display()))?;
     let body = json!({ "AuthMethod": method, "BearerToken": bearer, "Meta": meta });
     // The environment variables may refer to the file that this command writes.
-    let token: Value = ApiClient::anonymous(call.args, call.env)?
+    let token: TokenSecret = ApiClient::anonymous(call.args, call.env)?
         .post("/v1/acl/login", body.to_string())
         .read_json("Error logging in")?;
-    let secret = token["SecretID"].as_str().context("unexpected response from the agent")?;
-    write_sink(created, secret).with_context(|| format!("cannot write {}", sink.display()))
+    write_sink(created, &token.secret_id)
+        .with_context(|| format!("cannot write {}", sink.display()))
 }
 
 fn logout(call: &mut Invocation<'_>) -> anyhow::Result<()> {

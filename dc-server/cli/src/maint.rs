@@ -1,14 +1,12 @@
 //! `maint`: enables, disables and lists maintenance mode.
 
+use std::collections::BTreeMap;
+
+use answers::catalog::Check;
 use anyhow::ensure;
 use host::log::escape::escape;
-use serde_json::Value;
 
-use super::{
-    CliCommand, Invocation,
-    response::{ReadResponse, text},
-    usage_error,
-};
+use super::{CliCommand, Invocation, response::ReadResponse, usage_error};
 
 pub(super) const COMMAND: CliCommand = CliCommand {
     name: "maint",
@@ -56,16 +54,15 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 
 /// Lists what is in maintenance mode.
 fn show(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let checks: Value =
+    let checks: BTreeMap<String, Check> =
         call.client()?.get("/v1/agent/checks", &[]).read_json("Error getting checks")?;
-    let checks = checks.as_object().into_iter().flatten();
-    for (_, check) in checks.filter(|(_, check)| check["Type"] == "maintenance") {
-        let (kind, label, id) = match text(check, "ServiceID") {
-            "" => ("Node", "Name:", text(check, "Node")),
+    for check in checks.values().filter(|check| check.kind == "maintenance") {
+        let (kind, label, id) = match check.service_id.as_str() {
+            "" => ("Node", "Name:", check.node.as_str()),
             id => ("Service", "ID:", id),
         };
         let id = escape(id);
-        let reason = escape(text(check, "Notes"));
+        let reason = escape(&check.notes);
         call.print(format!("{kind}:\n  {label:<7} {id}\n  Reason: {reason}\n"))?;
     }
     Ok(())

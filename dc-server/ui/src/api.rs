@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use answers::failure::Failure;
+use answers::{access::PermissionCheck, failure::Failure};
 use api::{acl::DefaultPolicy, intention::DEFAULT_POLICY_HEADER};
 use axum::{
     body::Body,
@@ -215,8 +215,8 @@ impl Api {
         let wanted = Value::from_iter(wanted).to_string();
         let answer =
             self.change(Method::POST, Url::new("/v1/internal/acl/authorize"), wanted).await?;
-        let answer: Vec<Value> = answer.json()?;
-        let allowed = answer.iter().zip(resources).filter(|(it, _)| it["Allow"] == true);
+        let checks: Vec<PermissionCheck> = answer.json()?;
+        let allowed = checks.iter().zip(resources).filter(|(check, _)| check.allow);
         Ok(allowed.map(|(_, resource)| *resource).collect())
     }
 

@@ -1,4 +1,4 @@
-//! `/v1/agent/self` and `/v1/agent/members`.
+//! `/v1/agent/self`, `/v1/agent/version` and `/v1/agent/members`.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +20,9 @@ pub struct AgentSelf {
     pub config: AgentConfig,
     #[serde(default)]
     pub member: Member,
+    /// `None` if the agent does not serve Envoy.
+    #[serde(rename = "xDS")]
+    pub envoy: Option<EnvoySupport>,
     /// Texts by section and name, as `causeway info` prints them.
     #[serde(default)]
     stats: BTreeMap<String, BTreeMap<String, String>>,
@@ -43,6 +46,39 @@ pub struct AgentConfig {
     pub version: String,
     /// `None` for an agent of Consul.
     pub causeway_version: Option<String>,
+}
+
+/// Where and for which versions an agent serves xDS.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct EnvoySupport {
+    /// Versions by the name of the proxy.
+    pub supported_proxies: BTreeMap<String, Vec<String>>,
+    /// The TLS port if it is open, and otherwise the plaintext port.
+    pub port: i32,
+    pub ports: EnvoyPorts,
+}
+
+/// A port that is not open has the number -1, as in Consul.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct EnvoyPorts {
+    pub plaintext: i32,
+    #[serde(rename = "TLS")]
+    pub tls: i32,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct AgentVersion {
+    #[serde(rename = "SHA")]
+    pub revision: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub build_date: Option<String>,
+    pub human_version: String,
+    /// Empty except in the FIPS builds of Consul Enterprise.
+    #[serde(rename = "FIPS")]
+    pub fips: String,
 }
 
 /// A member of a gossip pool.

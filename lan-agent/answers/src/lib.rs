@@ -8,6 +8,7 @@
 //! operator                                   Raft, autopilot and usage, in Consul's format
 //! catalog  kv  agent                         nodes, instances, keys, sessions and members, in Consul's format
 //! coordinates  certificates                  network coordinates and certificates of the mesh, in Consul's format
+//! access                                     what a token or a service may do, in Consul's format
 //! failure                                    the kinds of errors
 //! ```
 //!
@@ -18,6 +19,7 @@
 //! The comments on the types of `/v1/federation` are the descriptions in docs/reference/openapi.json, so they speak of
 //! JSON ("absent", "null"). `make reference` generates that file.
 
+pub mod access;
 pub mod agent;
 pub mod catalog;
 pub mod certificates;

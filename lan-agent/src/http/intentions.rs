@@ -2,6 +2,7 @@
 //!
 //! The servers store and select the intentions. The default policy is that of this agent.
 
+use answers::access::IntentionCheck;
 use api::{
     acl::{Access, Permission, Resource},
     catalog::Text,
@@ -115,7 +116,8 @@ pub(super) async fn check(cx: RequestContext) -> ApiResult {
             cx.run(usize::MAX, decide).await?
         }
     };
-    Ok(with_default_policy(ApiReply::value(&json!({ "Allowed": is_allowed })), &cx))
+    let check = IntentionCheck { allowed: is_allowed };
+    Ok(with_default_policy(ApiReply::value(&json!(check)), &cx))
 }
 
 /// Reads `?path`, `?method` and `?header=NAME:VALUE`.

@@ -1,9 +1,10 @@
 //! `/v1/internal/acl/authorize`: what a token permits, for Consul's web UI and ours.
 
+use answers::access::PermissionCheck;
 use api::acl::{Access, Authorizer, Name, Permission, Resource};
 use axum::http::StatusCode;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     context::RequestContext,
@@ -38,26 +39,21 @@ pub(super) async fn authorize(mut cx: RequestContext) -> ApiResult {
         return Err(RequestError::new(StatusCode::BAD_REQUEST, text));
     }
     let authorizer = cx.authorizer().await?;
-    let answers: Result<Vec<Value>, _> =
-        requested.iter().map(|it| it.answer(&authorizer)).collect();
-    Ok(ApiReply::value(&Value::Array(answers?)))
+    let answers: Result<Vec<_>, _> =
+        requested.into_iter().map(|it| it.answer(&authorizer)).collect();
+    Ok(ApiReply::value(&json!(answers?)))
 }
 
 impl RequestedPermission {
-    fn answer(&self, authorizer: &Authorizer) -> Result<Value, RequestError> {
+    fn answer(self, authorizer: &Authorizer) -> Result<PermissionCheck, RequestError> {
         let Self { resource, segment, access } = self;
-        let unknown = |what, name| RequestError::bad_request(format!("Invalid {what} {name:?}"));
-        let kind = Resource::from_name(resource).ok_or_else(|| unknown("resource", resource))?;
-        let access_kind = Access::from_name(access).ok_or_else(|| unknown("access", access))?;
-        let name = if kind.has_names() { Name::Exact(segment) } else { Name::None };
+        let unknown =
+            |what, name: &str| RequestError::bad_request(format!("Invalid {what} {name:?}"));
+        let kind = Resource::from_name(&resource).ok_or_else(|| unknown("resource", &resource))?;
+        let access_kind = Access::from_name(&access).ok_or_else(|| unknown("access", &access))?;
+        let name = if kind.has_names() { Name::Exact(&segment) } else { Name::None };
         let allow = authorizer.allows(&Permission { resource: kind, access: access_kind, name });
-        let mut answer = json!({ "Resource": resource });
-        if !segment.is_empty() {
-            answer["Segment"] = json!(segment);
-        }
-        answer["Access"] = json!(access);
-        answer["Allow"] = json!(allow);
-        Ok(answer)
+        Ok(PermissionCheck { resource, segment, access, allow })
     }
 }
 

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use answers::agent::{AgentConfig, Member};
+use answers::agent::{AgentConfig, AgentVersion, Member};
 use api::{
     acl::{Access, Permission, Resource},
     versions::CONSUL_VERSION,
 };
 use axum::http::header;
 use host::blocking;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use topology::{
     Datacenter, MemberProfile, MemberStatus, NodeRole, PoolMember, member::segment_label,
 };
@@ -105,7 +105,7 @@ pub(super) async fn agent_self(cx: RequestContext) -> ApiResult {
         "Meta": cx.agent.local.read(|state| state.node().meta.clone()),
     });
     if let Some(xds) = config.grpc_ports.describe() {
-        shown["xDS"] = xds;
+        shown["xDS"] = json!(xds);
     }
     Ok(ApiReply::value(&shown))
 }
@@ -113,14 +113,13 @@ pub(super) async fn agent_self(cx: RequestContext) -> ApiResult {
 /// `/v1/agent/version`.
 pub(super) async fn version(cx: RequestContext) -> ApiResult {
     let config = &cx.agent.config;
-    let mut shown = Map::new();
-    shown.insert("SHA".to_owned(), config.revision.into());
-    if let Some(date) = config.build_date {
-        shown.insert("BuildDate".to_owned(), date.into());
-    }
-    shown.insert("HumanVersion".to_owned(), config.me.version.as_str().into());
-    shown.insert("FIPS".to_owned(), "".into());
-    Ok(ApiReply::value(&Value::Object(shown)))
+    let version = AgentVersion {
+        revision: config.revision.to_owned(),
+        build_date: config.build_date.map(str::to_owned),
+        human_version: config.me.version.clone(),
+        fips: String::new(),
+    };
+    Ok(ApiReply::value(&json!(version)))
 }
 
 /// `/v1/agent/host`.

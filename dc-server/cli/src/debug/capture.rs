@@ -5,6 +5,7 @@
 
 use std::{cell::RefCell, io::Write, time::Duration};
 
+use answers::agent::AgentVersion;
 use anyhow::{Context, anyhow};
 use client::{AgentConnection, ApiRequest};
 use futures::future::join_all;
@@ -49,9 +50,8 @@ pub(super) struct Capture<'a> {
 pub(super) async fn agent_version(agent: &AgentConnection) -> anyhow::Result<String> {
     let request = ApiRequest::get("/v1/agent/version", &[]);
     let response = agent.another().send(request, REQUEST_TIMEOUT).await?;
-    let version = response.json::<Value>().ok();
-    let version = version.and_then(|value| Some(value["HumanVersion"].as_str()?.to_owned()));
-    Ok(version.unwrap_or_else(|| "unknown".to_owned()))
+    let version = response.json::<AgentVersion>().unwrap_or_default().human_version;
+    Ok(if version.is_empty() { "unknown".to_owned() } else { version })
 }
 
 impl<'a> Capture<'a> {

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use answers::CreatedRecord;
 use bytes::Bytes;
 use client::{AgentConnection, ApiRequest, response::ApiResponse};
 use hyper::{Method, StatusCode};
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use serde_json::json;
 use topology::duration;
 
 use super::{
@@ -13,6 +15,8 @@ use super::{
     keys::{KvWrite, LockKeys},
     lease::TTL,
 };
+
+const CREATE_SESSION: &str = "/v1/session/create";
 
 /// How long a blocking query waits for a change. If the connection to the agent is lost without
 /// notice, the next change is noticed this much later.
@@ -87,7 +91,7 @@ impl LockRequest {
                 json!({ "Name": name, "TTL": ttl, "Behavior": "delete", "NodeChecks": [] })
             }
         };
-        let request = Self::new(Method::PUT, "/v1/session/create".to_owned());
+        let request = Self::new(Method::PUT, CREATE_SESSION.to_owned());
         Self { body: body.to_string(), ..request }
     }
 
@@ -150,15 +154,15 @@ impl LockRequest {
         agent: &mut AgentConnection,
     ) -> Result<SessionAnswer, RequestError> {
         let response = self.send(agent).await?;
-        let created: Value = match response.status {
-            StatusCode::NOT_FOUND => return Ok(SessionAnswer::Missing),
-            _ => response.json().map_err(|error| RequestError::Permanent(error.to_string()))?,
+        if response.status == StatusCode::NOT_FOUND {
+            return Ok(SessionAnswer::Missing);
+        }
+        let answer = if self.path == CREATE_SESSION {
+            response.json().map(|created: CreatedRecord| SessionAnswer::Created(created.id))
+        } else {
+            response.json().map(|_: IgnoredAny| SessionAnswer::Confirmed)
         };
-        // A renewal returns a list of sessions, and `destroy` returns true.
-        Ok(match created["ID"].as_str() {
-            Some(id) => SessionAnswer::Created(id.to_owned()),
-            None => SessionAnswer::Confirmed,
-        })
+        answer.map_err(|error| RequestError::Permanent(error.to_string()))
     }
 }
 

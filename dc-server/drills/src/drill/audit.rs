@@ -14,10 +14,11 @@ use std::{
     sync::Arc,
 };
 
+use answers::kv::KvEntry;
 use topology::{Datacenter, NodeRole, collect::CollectTree};
 
 use crate::drill::{
-    history::{DrillHistory, OperationKind, OperationOutcome, RecordedOperation, StoredKey},
+    history::{DrillHistory, OperationKind, OperationOutcome, RecordedOperation, stored_text},
     linearizable,
 };
 
@@ -84,7 +85,7 @@ pub fn check(history: &DrillHistory) -> WriteAudit {
             audit.unreadable.push(dc.to_string());
             continue;
         };
-        let stored: BTreeMap<&str, &StoredKey> =
+        let stored: BTreeMap<&str, &KvEntry> =
             stored.iter().map(|stored_key| (stored_key.key.as_str(), stored_key)).collect_map();
         let operations = history.operations.iter().filter(|op| op.to == *dc);
         check_own_keys(&mut audit, operations.filter(not_erased), &stored);
@@ -125,7 +126,7 @@ fn key_name(operation: &RecordedOperation) -> String {
 fn check_own_keys<'a>(
     audit: &mut WriteAudit,
     operations: impl Iterator<Item = &'a RecordedOperation>,
-    stored: &BTreeMap<&str, &StoredKey>,
+    stored: &BTreeMap<&str, &KvEntry>,
 ) {
     for operation in
         operations.filter(|op| matches!(op.kind, OperationKind::Create | OperationKind::Put))
@@ -136,10 +137,10 @@ fn check_own_keys<'a>(
             None if acknowledged => {
                 audit.record_lost(format!("{name} was acknowledged, but is missing"));
             }
-            Some(stored_key) if acknowledged && *stored_key.value != *operation.key => {
+            Some(stored_key) if acknowledged && stored_text(stored_key) != *operation.key => {
                 audit.record_lost(format!(
                     "{name} was acknowledged, but has the value {:?}",
-                    stored_key.value
+                    stored_text(stored_key)
                 ));
             }
             Some(stored_key) if stored_key.modify_index != stored_key.create_index => audit

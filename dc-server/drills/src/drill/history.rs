@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
+use answers::kv::KvEntry;
 use base64::{Engine, engine::general_purpose::STANDARD};
-use serde::{Deserialize, Deserializer};
 use topology::{Datacenter, NodeRole};
 
 use crate::{
@@ -394,7 +394,7 @@ pub struct HealthObservation {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FinalState {
     /// Keys by datacenter; datacenters that could not be read are missing.
-    pub stored: BTreeMap<Datacenter, Vec<StoredKey>>,
+    pub stored: BTreeMap<Datacenter, Vec<KvEntry>>,
     /// IDs of the registered test instances by datacenter; datacenters that could not be read are
     /// missing.
     pub registered: BTreeMap<Datacenter, BTreeSet<String>>,
@@ -419,21 +419,7 @@ pub struct ProcessFindings {
     pub certificate_errors: Vec<String>,
 }
 
-/// An entry of the KV store, as listed by the HTTP API.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct StoredKey {
-    pub key: String,
-    #[serde(default, deserialize_with = "decode_value")]
-    pub value: String,
-    pub create_index: u64,
-    pub modify_index: u64,
-    /// ID of the session that holds the lock of the key.
-    pub session: Option<String>,
-}
-
-/// Decodes a value from base64; empty if there is none or it is not UTF-8.
-fn decode_value<'de, D: Deserializer<'de>>(value: D) -> Result<String, D::Error> {
-    let value = Option::<String>::deserialize(value)?.unwrap_or_default();
-    Ok(String::from_utf8(STANDARD.decode(value).unwrap_or_default()).unwrap_or_default())
+/// Returns the value of a key; empty if it has none, or if the value is not UTF-8.
+pub(crate) fn stored_text(entry: &KvEntry) -> String {
+    String::from_utf8(STANDARD.decode(entry.base64()).unwrap_or_default()).unwrap_or_default()
 }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use answers::{catalog::CatalogEntry, status::FederationStatus};
+use answers::{catalog::CatalogEntry, kv::KvEntry, status::FederationStatus};
 use api::drill::{KEY_PREFIX, TEST_SERVICE};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::Deserialize;
@@ -19,7 +19,7 @@ use topology::{Datacenter, NodeRole, collect::CollectTree};
 
 use crate::{
     drill::{
-        history::{AgentEndpoint, DrillHistory, HealthObservation, StoredKey},
+        history::{AgentEndpoint, DrillHistory, HealthObservation},
         workload::{ClientContext, DrillTargets},
     },
     http_client::HttpClient,
@@ -149,7 +149,7 @@ pub async fn stored_keys(
     agents: &[Arc<AgentEndpoint>],
     dc: &Datacenter,
     within: Duration,
-) -> Option<Vec<StoredKey>> {
+) -> Option<Vec<KvEntry>> {
     let path = format!("/v1/kv/{KEY_PREFIX}?recurse&consistent&dc={dc}");
     first_answer(http, agents, &path, within).await
 }

@@ -2,12 +2,14 @@
 
 use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 
+use answers::kv::KvEntry;
+use base64::{Engine, engine::general_purpose::STANDARD};
 use topology::{Datacenter, NodeRole};
 
 use crate::drill::history::{
     AffectedTargets, AgentEndpoint, DrillHistory, ExpectationResult, FinalState, HealthObservation,
     InjectedFault, LockEndReason, LockHolding, LookupMethod, LookupResult, OperationKind,
-    OperationOutcome, RecordedOperation, ServiceLookup, StoredKey,
+    OperationOutcome, RecordedOperation, ServiceLookup,
 };
 use crate::drill::workload::TargetInstance;
 
@@ -105,12 +107,12 @@ fn operations() -> Vec<RecordedOperation> {
 /// All processes of dc2 are killed at 10 s and restarted at 20 s.
 pub(crate) fn history() -> DrillHistory {
     let operations = operations();
-    let stored = |key: &str| StoredKey {
+    let stored = |key: &str| KvEntry {
         key: key.to_owned(),
-        value: key.to_owned(),
+        value: Some(STANDARD.encode(key)),
         create_index: 7,
         modify_index: 7,
-        session: None,
+        ..KvEntry::default()
     };
     let labels: BTreeSet<String> = ["server-1.dc2", "web-1.dc2"].map(str::to_owned).into();
     let affected = AffectedTargets {

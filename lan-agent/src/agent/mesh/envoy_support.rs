@@ -1,7 +1,9 @@
 //! What an agent tells about its support for Envoy, as `xDS` in `/v1/agent/self`.
 
+use std::collections::BTreeMap;
+
+use answers::agent::{EnvoyPorts, EnvoySupport};
 use api::versions::ENVOY_VERSIONS;
-use serde_json::{Value, json};
 
 /// How Consul shows a port that is not open.
 const CLOSED: i32 = -1;
@@ -22,12 +24,12 @@ impl GrpcPorts {
     }
 
     /// Returns `None` if the agent does not serve Envoy.
-    pub(crate) fn describe(self) -> Option<Value> {
+    pub(crate) fn describe(self) -> Option<EnvoySupport> {
         let [plaintext, tls] = self.numbers();
-        Some(json!({
-            "SupportedProxies": { "envoy": ENVOY_VERSIONS },
-            "Port": self.tls.or(self.plaintext).map(i32::from).or(self.has_socket.then_some(CLOSED))?,
-            "Ports": { "Plaintext": plaintext, "TLS": tls },
-        }))
+        let port =
+            self.tls.or(self.plaintext).map(i32::from).or(self.has_socket.then_some(CLOSED))?;
+        let mut supported_proxies = BTreeMap::new();
+        supported_proxies.insert("envoy".to_owned(), ENVOY_VERSIONS.map(str::to_owned).into());
+        Some(EnvoySupport { supported_proxies, port, ports: EnvoyPorts { plaintext, tls } })
     }
 }

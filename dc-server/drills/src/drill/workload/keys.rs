@@ -10,13 +10,15 @@ use std::{
     time::Duration,
 };
 
+use answers::kv::KvEntry;
 use api::drill::KEY_PREFIX;
 use topology::Datacenter;
 
 use super::{ANSWER_TIMEOUT, ClientContext, answer_age, error_outcome, ticker, transport_outcome};
 use crate::drill::{
     history::{
-        AgentEndpoint, DrillHistory, OperationKind, OperationOutcome, RecordedOperation, StoredKey,
+        AgentEndpoint, DrillHistory, OperationKind, OperationOutcome, RecordedOperation,
+        stored_text,
     },
     linearizable::{RegisterOp, RegisterOutcome as Answer, RegisterValue},
 };
@@ -101,7 +103,8 @@ impl KeyClient {
         };
         let call = self.context.calls.begin(self.number, &name, RegisterOp::Read);
         let Ok(pair) = self.read(kind, &key).await else { return };
-        let current = pair.as_ref().and_then(|pair| pair.value.parse::<RegisterValue>().ok());
+        let current =
+            pair.as_ref().and_then(|pair| stored_text(pair).parse::<RegisterValue>().ok());
         call.complete(Answer::Saw(current));
 
         let value = 1 + self.context.values.fetch_add(1, Ordering::Relaxed);
@@ -146,7 +149,7 @@ impl KeyClient {
     }
 
     /// Reads a key; `Ok(None)` if it does not exist.
-    async fn read(&mut self, kind: OperationKind, key: &Arc<str>) -> Result<Option<StoredKey>, ()> {
+    async fn read(&mut self, kind: OperationKind, key: &Arc<str>) -> Result<Option<KvEntry>, ()> {
         let via = self.next_agent();
         let mode = match kind {
             OperationKind::ReadConsistent => "&consistent",
@@ -160,7 +163,7 @@ impl KeyClient {
         let result = match answer {
             Ok(answer) if answer.status.as_u16() == 404 => Ok(None),
             Ok(answer) if answer.status.is_success() => {
-                match serde_json::from_slice::<Vec<StoredKey>>(&answer.body) {
+                match serde_json::from_slice::<Vec<KvEntry>>(&answer.body) {
                     Ok(pairs) => Ok(pairs.into_iter().next()),
                     Err(error) => {
                         Err(OperationOutcome::WrongAnswer(format!("invalid response: {error}")))

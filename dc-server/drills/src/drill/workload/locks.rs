@@ -12,6 +12,7 @@
 use std::{sync::Arc, time::Duration};
 
 use answers::CreatedRecord;
+use answers::kv::KvEntry;
 use serde_json::json;
 use tokio::task::JoinSet;
 use topology::Datacenter;
@@ -22,7 +23,7 @@ use super::{
 use crate::{
     drill::history::{
         AgentEndpoint, DrillHistory, LockEndReason, LockHolding, OperationKind, OperationOutcome,
-        RecordedOperation, StoredKey,
+        RecordedOperation,
     },
     http_client::{HttpAnswer, HttpError},
 };
@@ -177,7 +178,7 @@ impl LockClient {
         if answer.status.as_u16() == 404 {
             return true;
         }
-        let listed: Vec<StoredKey> = answer.json().unwrap_or_default();
+        let listed: Vec<KvEntry> = answer.json().unwrap_or_default();
         let own = self.session.as_ref().map(|session| &*session.id);
         listed
             .first()

@@ -6,6 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use answers::kv::KvEntry;
 use api::drill::KEY_PREFIX;
 use tokio::{
     sync::watch,
@@ -15,7 +16,7 @@ use tokio::{
 use topology::Datacenter;
 
 use super::{ANSWER_TIMEOUT, ClientContext, DrillTargets, ticker};
-use crate::drill::history::{AgentEndpoint, DrillHistory, StoredKey};
+use crate::drill::history::{AgentEndpoint, DrillHistory, stored_text};
 
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -130,6 +131,6 @@ async fn blocking_query(
     let path = format!("{}&index={beyond}&wait={}s", path(dc), QUERY_WAIT.as_secs());
     let answer = context.http.get(via.http, &path, ANSWER_TIMEOUT).await.ok()?;
     let index = answer.number("x-consul-index")?;
-    let listed: Vec<StoredKey> = answer.json()?;
-    Some((index, listed.first()?.value.parse().ok()?))
+    let listed: Vec<KvEntry> = answer.json()?;
+    Some((index, stored_text(listed.first()?).parse().ok()?))
 }

@@ -5,6 +5,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr},
 };
 
+use answers::catalog::Service;
 use anyhow::{Context, anyhow, bail, ensure};
 use api::{
     catalog::MESH_GATEWAY,
@@ -63,11 +64,12 @@ impl GatewayFlags {
     /// Returns the IDs of the gateways that the flags may mean. `services` are those of the agent.
     pub(super) fn registered(
         &self,
-        services: BTreeMap<String, Value>,
+        services: BTreeMap<String, Service>,
     ) -> anyhow::Result<Vec<String>> {
         let name = self.args.text("service");
-        let matches =
-            |it: &Value| it["Kind"] == self.kind && name.is_none_or(|name| it["Service"] == name);
+        let matches = |service: &Service| {
+            service.kind == self.kind && name.is_none_or(|name| service.name == name)
+        };
         let ids: Vec<_> =
             services.into_iter().filter(|(_, it)| matches(it)).map(|it| it.0).collect();
         ensure!(

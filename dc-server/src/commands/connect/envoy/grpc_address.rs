@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use answers::agent::AgentSelf;
 use anyhow::{Context, bail, ensure};
 use certs::https::system_ca_file;
 use cli::{
@@ -15,7 +16,6 @@ use cli::{
 };
 use hyper::StatusCode;
 use lan_agent::sockets::address;
-use serde_json::Value;
 use xds::bootstrap::{AgentAddress, AgentTrust};
 
 pub(super) const FLAGS: fn() -> Vec<Flag> = cli::flags! {
@@ -94,16 +94,14 @@ fn ask_agent(client: &mut ApiClient, http_addr: &str) -> anyhow::Result<String> 
     if response.status == StatusCode::FORBIDDEN {
         return Ok(format!("{host}:{DEFAULT_PORT}"));
     }
-    let xds = &response.json::<Value>()?["xDS"];
-    match ["TLS", "Plaintext"].map(|name| xds["Ports"][name].as_u64()) {
-        [Some(port), _] => Ok(format!("https://{host}:{port}")),
-        [None, Some(port)] => Ok(format!("{host}:{port}")),
-        [None, None] if xds.is_null() => {
-            bail!("the agent does not listen for gRPC: set its ports.grpc or ports.grpc_tls")
-        }
-        [None, None] => {
-            bail!("the agent listens for gRPC on a Unix socket: set -grpc-addr=unix://path")
-        }
+    let envoy = response.json::<AgentSelf>()?.envoy;
+    let ports = envoy
+        .context("the agent does not listen for gRPC: set its ports.grpc or ports.grpc_tls")?
+        .ports;
+    match (ports.tls, ports.plaintext) {
+        (port @ 1.., _) => Ok(format!("https://{host}:{port}")),
+        (_, port @ 1..) => Ok(format!("{host}:{port}")),
+        _ => bail!("the agent listens for gRPC on a Unix socket: set -grpc-addr=unix://path"),
     }
 }
 

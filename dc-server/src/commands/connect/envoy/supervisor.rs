@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use answers::access::TokenSecret;
 use anyhow::Context;
 use cli::{
     Invocation,
@@ -19,7 +20,6 @@ use cli::{
 };
 use client::token::read_file;
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
 
 /// Environment variable that marks the child.
 const CHILD: &str = "CAUSEWAY_ENVOY_CHILD";
@@ -78,12 +78,13 @@ enum TokenCheck {
 
 /// Asks the agent for the token of the client, which only takes the one in the file after a rejection.
 fn valid_token(client: &mut ApiClient) -> TokenCheck {
-    let token = match client.get_unless_interrupted("/v1/acl/token/self", &[("stale", "")]) {
-        Ok(None) => return TokenCheck::Interrupted,
-        Ok(Some(response)) => response.json::<Value>().unwrap_or_default(),
-        Err(_) => Value::Null,
-    };
-    token["SecretID"].as_str().map_or(TokenCheck::Unknown, |it| TokenCheck::Valid(it.to_owned()))
+    match client.get_unless_interrupted("/v1/acl/token/self", &[("stale", "")]) {
+        Ok(None) => TokenCheck::Interrupted,
+        Ok(Some(response)) => response
+            .json()
+            .map_or(TokenCheck::Unknown, |token: TokenSecret| TokenCheck::Valid(token.secret_id)),
+        Err(_) => TokenCheck::Unknown,
+    }
 }
 
 fn start() -> anyhow::Result<Child> {

@@ -64,16 +64,9 @@ export PYTHONDONTWRITEBYTECODE := 1
 	advisories optimized bench drills screenshots guides reference compose aws-test compare dist-tools arm64-drill \
 	controller controller-test dist-kubernetes kubernetes release-$(MACHINE) $(CROSS_RELEASES)
 
-# The first build is short without incremental state, without the code that unwinds after a panic, and without the
-# features that the crate `tests` adds. Like the release, it has no overflow checks. `make test` builds its own libraries.
-# Optimising `topology` and openraft takes longer than it saves in one drill.
-demo: export CARGO_INCREMENTAL = 0
-demo: export CARGO_PROFILE_DEV_PANIC = abort
-demo: export CARGO_PROFILE_DEV_OVERFLOW_CHECKS = false
-demo: export CARGO_PROFILE_DEV_CODEGEN_UNITS = 2
+# Name a package: without one, cargo adds the features that the crate `tests` needs.
 demo:
-	$(CARGO) build --locked --package dc-server --bin causeway \
-		--config profile.dev.package.topology.opt-level=0 --config profile.dev.package.openraft.opt-level=0
+	$(CARGO) build --locked --package dc-server --bin causeway --config .cargo/demo.toml
 	target/debug/causeway drill lose-datacenter
 
 # See .cargo/config.toml.

@@ -37,7 +37,8 @@ pub(super) const CHECK: CliCommand = CliCommand {
     help: "Checks whether the intentions, or the default without one, allow connections from SRC\n\
            to DST. The exit code is 0 if they are allowed, 1 if they are denied, and 2 if the\n\
            check failed.\n\n    $ % intention check web db\n\n\
-           Check an HTTP request against the permissions of an intention:\n\n    \
+           With any of the options below, checks an HTTP request against the permissions of an\n\
+           intention. Without them, an intention with permissions denies the connection.\n\n    \
            $ % intention check -method=POST -path=/orders -header=x-role:admin web api",
     flags: flags! {
         "path=path" => "Path of an HTTP request. The default is /.",
@@ -194,7 +195,9 @@ fn list_matching(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         .client()?
         .get(&format!("{INTENTIONS}/match"), &[("by", side), ("name", name)])
         .read_json("Error matching the connection")?;
-    matches.values().flatten().flatten().try_for_each(|intention| call.print(summary(intention)))
+    matches.values().flatten().flatten().try_for_each(|intention| {
+        call.print(summary(&source(intention), &destination(intention), &effect(intention)))
+    })
 }
 
 /// Reads the intention that the arguments name: by its ID, or by source and destination.
@@ -244,20 +247,25 @@ fn qualified(namespace: &str, name: &str) -> String {
     }
 }
 
-/// Returns the action, or the number of permissions for single requests.
 fn effect(intention: &Intention) -> String {
-    match (intention.permissions.len(), intention.action) {
-        (0, Some(IntentionAction::Allow)) => "allow".to_owned(),
-        (0, Some(IntentionAction::Deny)) => "deny".to_owned(),
-        (0, None) => String::new(),
-        (1, _) => "1 permission".to_owned(),
-        (count, _) => format!("{count} permissions"),
+    let action = match intention.action {
+        Some(IntentionAction::Allow) => "allow",
+        Some(IntentionAction::Deny) => "deny",
+        None => "",
+    };
+    action_or_permissions(action, intention.permissions.len())
+}
+
+/// Returns the action, or the number of permissions for single requests if there are any.
+fn action_or_permissions(action: &str, permissions: usize) -> String {
+    match permissions {
+        0 => action.to_owned(),
+        1 => "1 permission".to_owned(),
+        count => format!("{count} permissions"),
     }
 }
 
 /// Returns a line such as `web => db (allow)`.
-fn summary(intention: &Intention) -> String {
-    let line =
-        format!("{} => {} ({})", source(intention), destination(intention), effect(intention));
-    escape(&line).into_owned()
+fn summary(source: &str, destination: &str, effect: &str) -> String {
+    escape(&format!("{source} => {destination} ({effect})")).into_owned()
 }

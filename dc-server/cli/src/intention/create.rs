@@ -1,15 +1,13 @@
 //! `intention create`: creates or replaces intentions, from the arguments or from files.
 
 use anyhow::{Context, bail, ensure};
-use api::intention::Intention;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{EXACT, INTENTIONS, destination, pair, read, source, summary};
+use super::{EXACT, INTENTIONS, action_or_permissions, pair, qualified, read, summary};
 use crate::{
     ArgumentCount, CliCommand, Invocation,
     api_client::ApiClient,
-    response::{ReadResponse, list, text},
+    response::{ReadResponse, list, text_field},
     usage_error,
 };
 
@@ -44,14 +42,13 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let intentions =
         if call.args.is_set("file") { from_files(call)? } else { vec![from_arguments(call)?] };
     let mut client = call.client()?;
-    for body in intentions {
-        let intention = outline(&body);
-        if call.args.is_set("replace") && replace(&mut client, &intention, body.to_string())? {
+    for intention in intentions {
+        if call.args.is_set("replace") && replace(&mut client, &intention)? {
             continue;
         }
-        let summary = summary(&intention);
+        let summary = describe(&intention);
         client
-            .post(INTENTIONS, body.to_string())
+            .post(INTENTIONS, intention.to_string())
             .read_body(format!("Error creating intention \"{summary}\""))?;
         call.print(format!("Created: {summary}"))?;
     }
@@ -94,30 +91,35 @@ fn from_files(call: &mut Invocation<'_>) -> anyhow::Result<Vec<Value>> {
     paths.iter().map(read_file).collect()
 }
 
-/// Reads the fields that name an intention in messages. It accepts any JSON, because the server checks the request.
-fn outline(body: &Value) -> Intention {
-    Intention {
-        source_namespace: text(body, "SourceNS").into(),
-        source_name: text(body, "SourceName").into(),
-        destination_namespace: text(body, "DestinationNS").into(),
-        destination_name: text(body, "DestinationName").into(),
-        action: Deserialize::deserialize(&body["Action"]).ok(),
-        permissions: list(body, "Permissions").to_vec(),
-        ..Intention::default()
-    }
+/// Returns the name of the `Source` or the `Destination` of a request.
+fn service(intention: &Value, side: &str) -> String {
+    qualified(
+        text_field(intention, &format!("{side}NS")),
+        text_field(intention, &format!("{side}Name")),
+    )
+}
+
+/// Names a request in messages. It shows the fields as the user wrote them, because the server may refuse them.
+fn describe(intention: &Value) -> String {
+    let effect = action_or_permissions(
+        text_field(intention, "Action"),
+        list(intention, "Permissions").len(),
+    );
+    summary(&service(intention, "Source"), &service(intention, "Destination"), &effect)
 }
 
 /// Returns false if there is no intention with the same source and destination.
-fn replace(client: &mut ApiClient, intention: &Intention, body: String) -> anyhow::Result<bool> {
-    let source = source(intention);
-    let destination = destination(intention);
+fn replace(client: &mut ApiClient, intention: &Value) -> anyhow::Result<bool> {
+    let source = service(intention, "Source");
+    let destination = service(intention, "Destination");
     let names = pair(&source, &destination);
     let Some(existing) = read(client, EXACT, &names)? else { return Ok(false) };
+    let body = intention.to_string();
     // Intentions that were written as configuration entries have no ID.
     let response = match &*existing.id {
         "" => client.put(EXACT, &names, body),
         id => client.put(&format!("{INTENTIONS}/{id}"), &[], body),
     };
-    response.read_body(format!("Error replacing intention \"{}\"", summary(intention)))?;
+    response.read_body(format!("Error replacing intention \"{}\"", describe(intention)))?;
     Ok(true)
 }

@@ -36,6 +36,20 @@ fn create_sends_names_action_and_metadata() {
 }
 
 #[test]
+fn a_refused_intention_is_shown_as_it_was_written() {
+    let file = r#"{"sourcename":"x","DestinationName":"db","Action":"block"}"#;
+    assert_exchange(
+        &["intention", "create", "-file", "-"],
+        &[(400, "invalid")],
+        file,
+        expect![[r#"
+        > POST /v1/connect/intentions {"sourcename":"x","DestinationName":"db","Action":"block"}
+        ! Error creating intention "x => db (block)": Unexpected response code: 400 (invalid)
+        = 1"#]],
+    );
+}
+
+#[test]
 fn replace_updates_by_id_or_by_names_or_creates() {
     let args = ["intention", "create", "-replace", "web", "db"];
     assert_exchange(

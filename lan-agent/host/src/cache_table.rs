@@ -42,10 +42,14 @@ pub trait CacheEntry {
     }
 }
 
+/// The slots for the keys with one hash. The first insertion creates them, because dropping even an empty slot
+/// has to check every thread for readers.
+type SlotSet<E> = OnceLock<[ArcSwapOption<E>; WAYS]>;
+
 pub struct CacheTable<E> {
     /// Allocated at the first use, because many tables are never used.
-    slots: OnceLock<Box<[ArcSwapOption<E>]>>,
-    sets: usize,
+    sets: OnceLock<Box<[SlotSet<E>]>>,
+    set_count: usize,
     bytes_max: usize,
     /// The sum of the sizes of all entries.
     bytes: AtomicUsize,
@@ -57,8 +61,8 @@ impl<E: CacheEntry> CacheTable<E> {
     /// Returns a table with about `entries_max` slots.
     pub fn new(entries_max: usize, bytes_max: usize) -> Self {
         Self {
-            slots: OnceLock::new(),
-            sets: (entries_max / WAYS).max(1),
+            sets: OnceLock::new(),
+            set_count: (entries_max / WAYS).max(1),
             bytes_max,
             bytes: AtomicUsize::new(0),
             hand: AtomicUsize::new(0),
@@ -67,7 +71,7 @@ impl<E: CacheEntry> CacheTable<E> {
 
     /// Returns what `read` takes from the entry with this key; `None` if there is no such entry.
     pub fn get<T>(&self, key: &E::Key<'_>, read: impl Fn(&E) -> Option<T>) -> Option<T> {
-        self.set(key).iter().find_map(|slot| {
+        self.set(key).get()?.iter().find_map(|slot| {
             slot.load().as_deref().filter(|entry| entry.has_key(key)).and_then(&read)
         })
     }
@@ -79,12 +83,15 @@ impl<E: CacheEntry> CacheTable<E> {
         }
         let Some(slot) = self.slot_for(&entry) else { return };
         self.replace(slot, Some(Arc::new(entry)));
-        let slots = self.slots();
-        for _ in 0..slots.len() {
+        let slot_count = self.set_count * WAYS;
+        for _ in 0..slot_count {
             if self.bytes() <= self.bytes_max {
                 break;
             }
-            self.replace(&slots[self.hand.fetch_add(1, Relaxed) % slots.len()], None);
+            let index = self.hand.fetch_add(1, Relaxed) % slot_count;
+            if let Some(set) = self.sets()[index / WAYS].get() {
+                self.replace(&set[index % WAYS], None);
+            }
         }
     }
 
@@ -92,20 +99,19 @@ impl<E: CacheEntry> CacheTable<E> {
         self.bytes.load(Relaxed)
     }
 
-    fn slots(&self) -> &[ArcSwapOption<E>] {
-        self.slots.get_or_init(|| (0..self.sets * WAYS).map(|_| ArcSwapOption::empty()).collect())
+    fn sets(&self) -> &[SlotSet<E>] {
+        self.sets.get_or_init(|| (0..self.set_count).map(|_| SlotSet::new()).collect())
     }
 
-    fn set(&self, key: &E::Key<'_>) -> &[ArcSwapOption<E>] {
+    fn set(&self, key: &E::Key<'_>) -> &SlotSet<E> {
         // A fixed hash function is safe here: collisions only cause entries to be computed again.
-        let set = FixedState::default().hash_one(key) as usize % self.sets;
-        &self.slots()[set * WAYS..][..WAYS]
+        &self.sets()[FixedState::default().hash_one(key) as usize % self.set_count]
     }
 
     /// Returns `None` if the table has a newer entry with the same key.
     fn slot_for(&self, entry: &E) -> Option<&ArcSwapOption<E>> {
         let key = entry.key();
-        let set = self.set(&key);
+        let set = self.set(&key).get_or_init(Default::default);
         let mut chosen = &set[self.hand.fetch_add(1, Relaxed) % WAYS];
         for slot in set {
             match slot.load().as_deref() {
@@ -177,6 +183,14 @@ mod tests {
         let cached = (0..200).filter_map(|key| version_of(&table, key)).count();
         assert_eq!(table.bytes(), cached * 20);
         assert!((40..=50).contains(&cached), "{cached} entries are cached");
+    }
+
+    #[test]
+    fn only_sets_with_an_entry_have_slots() {
+        let table = CacheTable::new(1024, 1000);
+        table.insert(Entry { key: 7, version: 1, size: 10 });
+        assert_eq!((0..200).filter_map(|key| version_of(&table, key)).count(), 1);
+        assert_eq!(table.sets().iter().filter_map(SlotSet::get).count(), 1);
     }
 
     #[test]

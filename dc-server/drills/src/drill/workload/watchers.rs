@@ -91,7 +91,7 @@ async fn watch(
     context: ClientContext,
     via: Arc<AgentEndpoint>,
     dc: Datacenter,
-    announced: watch::Receiver<Option<u64>>,
+    mut announced: watch::Receiver<Option<u64>>,
 ) -> DrillHistory {
     let mut index = 0;
     let mut seen = 0;
@@ -103,8 +103,7 @@ async fn watch(
         }
         let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
         match last {
-            Some(last) if seen == last => return DrillHistory::default(),
-            Some(last) if is_late => {
+            Some(last) if is_late && seen != last => {
                 let agent = &via.label;
                 let what =
                     format!("{agent} saw change {seen} of the key of {dc}, the last one is {last}");
@@ -114,7 +113,13 @@ async fn watch(
             None if announced.has_changed().is_err() => return DrillHistory::default(),
             _ => (),
         }
-        match blocking_query(&context, &via, &dc, index).await {
+        let answer = tokio::select! {
+            biased;
+            // A watcher can see the last change before the writer announces it.
+            Ok(_) = announced.wait_for(|last| *last == Some(seen)) => return DrillHistory::default(),
+            answer = blocking_query(&context, &via, &dc, index) => answer,
+        };
+        match answer {
             Some(now) => (index, seen) = now,
             None => sleep(RETRY_INTERVAL).await,
         }

@@ -22,6 +22,7 @@ pub mod inventory;
 pub mod limits;
 pub mod linearizable;
 pub mod live_status;
+mod log_filler;
 pub mod observe;
 pub mod order_search;
 pub mod random;

@@ -1,8 +1,8 @@
 //! Runs a drill: start the clients, execute the steps, clear all faults, collect the final state.
 //!
 //! ```text
-//!   ready -> clients run -> state saved -> [ break | run | expect | recover ]... -> clear faults -> recovered
-//!         -> clients stop -> final state
+//!   ready -> logs filled -> clients run -> state saved -> [ break | run | expect | recover ]... -> clear faults
+//!         -> recovered -> clients stop -> final state
 //! ```
 //!
 //! The result is a [`DrillHistory`]. It is evaluated elsewhere.
@@ -28,6 +28,7 @@ use crate::{
         },
         inventory,
         live_status::LiveStatus,
+        log_filler,
         script::{
             CallerLimits, DrillFault, DrillScript, DrillStep, Expectation, ExpectedState, Flapping,
             NodeSelector,
@@ -103,6 +104,7 @@ pub async fn run(
     let targets = inventory::targets(federation.layout());
     let config_entries =
         TestConfigEntries::write(http, &targets, federation.layout().primary.as_ref()).await?;
+    log_filler::fill(http, &targets, federation.layout().snapshot_threshold.unwrap_or(0)).await;
     let workload = DrillWorkload::start(http, &targets, workload::REQUEST_INTERVAL, progress);
     let mut runner = DrillRunner {
         federation,

@@ -250,3 +250,15 @@ impl ErrorSample {
         self.errors as f64 / self.requests.max(1) as f64
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_observers_keep_the_field_name_that_other_versions_read() {
+        let message = serde_json::json!({ "key": ["web", "dc1"], "witnesses": [] });
+        let target = TargetObservers::deserialize(&message).unwrap();
+        assert_eq!(serde_json::to_value(target).unwrap(), message);
+    }
+}

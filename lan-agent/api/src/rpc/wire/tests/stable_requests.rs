@@ -1,6 +1,7 @@
 //! The bytes of requests, which agents of other versions must understand.
 
 use super::*;
+use crate::rpc::signals::SignalRequest;
 
 #[test]
 fn kv_get_encoding_is_stable() {
@@ -377,4 +378,13 @@ fn config_entry_encoding_is_stable() {
         1000000000000000000000000000000002ab646561646c696e655f6d73cd2710 ..................deadline_ms.'.
         82a466726f6da3646332a76368616e676573c40163                       ..from.dc2.changes..c
     "#]].assert_eq(&bytes.join("\n"));
+}
+
+#[test]
+fn error_observers_encoding_is_stable() {
+    let services = vec!["web".into()];
+    let ask = request(Operation::Signals(SignalRequest::ErrorObservers { services }));
+    let bytes = encode_request(&ask, now());
+    let (_, body) = split_head(&bytes).unwrap();
+    assert_eq!(body, b"\x81\xaferror_witnesses\x81\xa8services\x91\xa3web");
 }

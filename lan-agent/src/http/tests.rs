@@ -520,23 +520,6 @@ async fn requests_have_unique_ids_and_the_client_trace_id() {
 }
 
 #[tokio::test]
-async fn bodies_over_the_limit_are_413() {
-    let rig = HttpFixture::start(FakeRpcClient::answering(found(meta(1), "true")));
-    let largest = "x".repeat(512 * 1024);
-    let got = rig.client.send("PUT", "/v1/kv/a", &[], &largest).await;
-    assert_eq!(got.status, 200);
-    let more = "x".repeat(512 * 1024 + 1);
-    let got = rig.client.send("PUT", "/v1/kv/a", &[], &more).await;
-    assert_eq!(got.status, 413);
-    let text = "Request body(524289 bytes) too large, max size: 524288 bytes.";
-    assert!(got.body.starts_with(text), "{}", got.body);
-    let got = rig.client.send_chunked("/v1/kv/a", &more).await;
-    assert_eq!(got.status, 413);
-    assert!(got.body.starts_with("Request body too large"), "{}", got.body);
-    assert_eq!(rig.fake.count(), 1);
-}
-
-#[tokio::test]
 async fn transaction_conflicts_are_409() {
     let conflict =
         Answer { outcome: AnswerOutcome::Conflict, meta: AnswerMeta::default(), body: "{}".into() };
@@ -646,42 +629,6 @@ async fn allowed_network_may_write() {
         config.rules.writers = vec!["127.0.0.0/8".parse().unwrap()];
     });
     assert_eq!(rig.client.send("PUT", "/v1/kv/a", &[], "v").await.status, 200);
-}
-
-#[tokio::test]
-async fn body_and_wait_limits_are_configurable() {
-    let rig = HttpFixture::with(FakeRpcClient::answering(found(meta(1), "true")), |config| {
-        config.bounds.value_len_max = 3;
-        config.bounds.txn_len_max = 5;
-        config.bounds.wait_default = Duration::from_secs(7);
-        config.bounds.wait_max = Duration::from_secs(9);
-    });
-    assert_eq!(rig.client.send("PUT", "/v1/kv/a", &[], "123").await.status, 200);
-    let got = rig.client.send("PUT", "/v1/kv/a", &[], "1234").await;
-    assert_eq!(got.status, 413);
-    assert_eq!(
-        got.body,
-        "Request body(4 bytes) too large, max size: 3 bytes. It is set by limits.kv_max_value_size."
-    );
-    let got = rig.client.send("PUT", "/v1/txn", &[], "[    ]").await;
-    assert_eq!(got.status, 413);
-    assert!(got.body.ends_with("It is set by limits.txn_max_req_len."), "{}", got.body);
-    for (wait, seconds) in [("", 7), ("&wait=8s", 8), ("&wait=1h", 9)] {
-        rig.client.get(&format!("/v1/kv/a?index=3{wait}")).await;
-        let wait = Duration::from_secs(seconds);
-        assert_eq!(rig.fake.last_request().blocking, Some(Blocking { index: 3, wait }));
-    }
-}
-
-#[tokio::test]
-async fn too_long_request_head_is_431() {
-    let rig = HttpFixture::with(FakeRpcClient::answering(found(meta(1), "true")), |config| {
-        config.bounds.head_len_max = 16 * 1024;
-    });
-    let short = format!("/v1/kv/{}", "k".repeat(15 * 1024));
-    assert_eq!(rig.client.get(&short).await.status, 200);
-    let long = format!("/v1/kv/{}", "k".repeat(17 * 1024));
-    assert_eq!(rig.client.get(&long).await.status, 431);
 }
 
 proptest! {

@@ -1,7 +1,8 @@
-//! Idle connections, and limits on connections and bodies.
+//! Idle connections, and limits on connections and requests.
 
 use std::time::Duration;
 
+use api::rpc::Blocking;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -105,4 +106,57 @@ async fn equal_tree_reads_are_coalesced() {
     for alone in ["/v1/kv/a", "/v1/kv/a?recurse&index=7", "/v1/kv/a?recurse&stale"] {
         assert_eq!(read(alone).await, None, "{alone}");
     }
+}
+
+#[tokio::test]
+async fn bodies_over_the_limit_are_413() {
+    let rig = HttpFixture::start(FakeRpcClient::answering(found(meta(1), "true")));
+    let largest = "x".repeat(512 * 1024);
+    let got = rig.client.send("PUT", "/v1/kv/a", &[], &largest).await;
+    assert_eq!(got.status, 200);
+    let more = "x".repeat(512 * 1024 + 1);
+    let got = rig.client.send("PUT", "/v1/kv/a", &[], &more).await;
+    assert_eq!(got.status, 413);
+    let text = "Request body(524289 bytes) too large, max size: 524288 bytes.";
+    assert!(got.body.starts_with(text), "{}", got.body);
+    let got = rig.client.send_chunked("/v1/kv/a", &more).await;
+    assert_eq!(got.status, 413);
+    assert!(got.body.starts_with("Request body too large"), "{}", got.body);
+    assert_eq!(rig.fake.count(), 1);
+}
+
+#[tokio::test]
+async fn body_and_wait_limits_are_configurable() {
+    let rig = HttpFixture::with(FakeRpcClient::answering(found(meta(1), "true")), |config| {
+        config.bounds.value_len_max = 3;
+        config.bounds.txn_len_max = 5;
+        config.bounds.wait_default = Duration::from_secs(7);
+        config.bounds.wait_max = Duration::from_secs(9);
+    });
+    assert_eq!(rig.client.send("PUT", "/v1/kv/a", &[], "123").await.status, 200);
+    let got = rig.client.send("PUT", "/v1/kv/a", &[], "1234").await;
+    assert_eq!(got.status, 413);
+    assert_eq!(
+        got.body,
+        "Request body(4 bytes) too large, max size: 3 bytes. It is set by limits.kv_max_value_size."
+    );
+    let got = rig.client.send("PUT", "/v1/txn", &[], "[    ]").await;
+    assert_eq!(got.status, 413);
+    assert!(got.body.ends_with("It is set by limits.txn_max_req_len."), "{}", got.body);
+    for (wait, seconds) in [("", 7), ("&wait=8s", 8), ("&wait=1h", 9)] {
+        rig.client.get(&format!("/v1/kv/a?index=3{wait}")).await;
+        let wait = Duration::from_secs(seconds);
+        assert_eq!(rig.fake.last_request().blocking, Some(Blocking { index: 3, wait }));
+    }
+}
+
+#[tokio::test]
+async fn too_long_request_head_is_431() {
+    let rig = HttpFixture::with(FakeRpcClient::answering(found(meta(1), "true")), |config| {
+        config.bounds.head_len_max = 16 * 1024;
+    });
+    let short = format!("/v1/kv/{}", "k".repeat(15 * 1024));
+    assert_eq!(rig.client.get(&short).await.status, 200);
+    let long = format!("/v1/kv/{}", "k".repeat(17 * 1024));
+    assert_eq!(rig.client.get(&long).await.status, 431);
 }

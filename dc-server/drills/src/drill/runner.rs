@@ -98,13 +98,7 @@ pub async fn run(
     http: &HttpClient,
     progress: &dyn ProgressReporter,
 ) -> Result<DrillHistory, DrillError> {
-    let started = Instant::now();
-    federation.wait_until_ready(http, progress, READY_TIMEOUT).await?;
-    progress.step(&format!("ready after {:.1} s", started.elapsed().as_secs_f64()));
-    let targets = inventory::targets(federation.layout());
-    let config_entries =
-        TestConfigEntries::write(http, &targets, federation.layout().primary.as_ref()).await?;
-    log_filler::fill(http, &targets, federation.layout().snapshot_threshold.unwrap_or(0)).await;
+    let (targets, config_entries) = prepare(federation, http, progress).await?;
     let workload = DrillWorkload::start(http, &targets, workload::REQUEST_INTERVAL, progress);
     let mut runner = DrillRunner {
         federation,
@@ -162,6 +156,22 @@ pub async fn run(
         final_state,
         ..history
     })
+}
+
+/// Waits until the federation is ready, and writes what must exist before the clients start.
+async fn prepare(
+    federation: &mut LocalFederation,
+    http: &HttpClient,
+    progress: &dyn ProgressReporter,
+) -> Result<(DrillTargets, TestConfigEntries), DrillError> {
+    let started = Instant::now();
+    federation.wait_until_ready(http, progress, READY_TIMEOUT).await?;
+    progress.step(&format!("ready after {:.1} s", started.elapsed().as_secs_f64()));
+    let targets = inventory::targets(federation.layout());
+    let config_entries =
+        TestConfigEntries::write(http, &targets, federation.layout().primary.as_ref()).await?;
+    log_filler::fill(http, &targets, federation.layout().snapshot_threshold.unwrap_or(0)).await;
+    Ok((targets, config_entries))
 }
 
 impl DrillRunner<'_> {

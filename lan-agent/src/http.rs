@@ -64,6 +64,7 @@ mod tree_reads;
 mod txn;
 mod union;
 mod unsupported;
+mod warnings;
 mod write_params;
 
 use std::{

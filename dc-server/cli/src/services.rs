@@ -1,9 +1,10 @@
 //! `services register` and `services deregister`
 
-use std::path::PathBuf;
+use std::{io::Write, path::PathBuf};
 
 use anyhow::{anyhow, bail, ensure};
-use api::definition;
+use api::{definition, json_record::ignored::IgnoredFields};
+use client::response::ApiResponse;
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -64,9 +65,11 @@ fn register(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
     for service in services {
         let name = text_field(&service, "name");
-        client
-            .put("/v1/agent/service/register", &[], service.to_string())
-            .read_body(format!("Error registering service {name:?}"))?;
+        let response = client.put("/v1/agent/service/register", &[], service.to_string());
+        if let Some(warning) = response.as_ref().ok().and_then(ApiResponse::warning) {
+            writeln!(call.io.err, "Warning: service {name:?}: {warning}")?;
+        }
+        response.read_body(format!("Error registering service {name:?}"))?;
         call.print(format!("Registered service: {name}"))?;
     }
     Ok(())
@@ -152,7 +155,7 @@ fn read_services(paths: &[PathBuf]) -> anyhow::Result<Vec<Value>> {
             let locations = content.block_locations(name, value);
             for (service, location) in config_text::blocks(value).iter().zip(locations) {
                 // The agent would accept durations without a unit as nanoseconds.
-                definition::service_in_file(service)
+                definition::service_in_file(service, &IgnoredFields::default())
                     .map_err(|error| anyhow!("{location}: {}", error.message()))?;
                 services.push(service.clone());
             }

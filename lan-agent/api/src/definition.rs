@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use crate::{
     catalog::{Deregistration, Registration, Text},
-    json_record::{FieldError, RecordFields, RecordFormat},
+    json_record::{FieldError, RecordFields, RecordFormat, ignored::IgnoredFields},
     rpc::CatalogOp,
 };
 
@@ -31,6 +31,15 @@ pub use check::{
 pub(crate) use proxy::PROXY;
 pub use service::ServiceDefinition;
 pub use sidecar::{SIDECAR_PORTS, sidecar_id};
+
+/// Without its checks, an instance would get requests after it has failed.
+const CHECKS: &[&str] = &["check", "checks"];
+
+/// Without its service, a check that fails would take all instances of its node out of the answers.
+const SERVICE_OF_CHECK: &[&str] = &["serviceid", "service"];
+
+/// The kinds of operations on the catalog. A transaction would succeed without a second operation in the same object.
+pub const OPERATION_KINDS: &[&str] = &["node", "service", "check"];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DefinitionError {
@@ -58,12 +67,29 @@ impl DefinitionError {
 
 /// Parses a service with its checks, from the API of the agent.
 pub fn service(value: &Value) -> Result<ServiceDefinition, DefinitionError> {
-    service::read(RecordFields::new(value, RecordFormat::Agent)?)
+    service_with_warnings(value, &IgnoredFields::default())
 }
 
-/// Parses a service with its checks, from a configuration file.
-pub fn service_in_file(value: &Value) -> Result<ServiceDefinition, DefinitionError> {
-    service::read(RecordFields::new(value, RecordFormat::File)?)
+/// Like [`service`], and adds the fields without effect to `ignored`.
+pub fn service_with_warnings(
+    value: &Value,
+    ignored: &IgnoredFields,
+) -> Result<ServiceDefinition, DefinitionError> {
+    let definition =
+        service::read(RecordFields::new(value, RecordFormat::Agent)?.reporting_to(ignored))?;
+    if definition.checks.is_empty() {
+        ignored.guard(CHECKS, &Value::Null)?;
+    }
+    Ok(definition)
+}
+
+/// Parses a service with its checks, from a configuration file. No field in `ignored` is an error, so that the files of
+/// all released versions start an agent.
+pub fn service_in_file(
+    value: &Value,
+    ignored: &IgnoredFields,
+) -> Result<ServiceDefinition, DefinitionError> {
+    service::read(RecordFields::new(value, RecordFormat::File)?.reporting_to(ignored))
 }
 
 /// Parses a check that is not part of a service definition, from the API of the agent.
@@ -79,7 +105,26 @@ pub fn check_in_file(value: &Value) -> Result<CheckDefinition, DefinitionError> 
 /// Parses a registration in the catalog. Also returns the datacenter that it names, or an empty
 /// text.
 pub fn registration(value: &Value) -> Result<(Text, Registration), DefinitionError> {
-    registration::read(RecordFields::new(value, RecordFormat::Catalog)?)
+    registration_with_warnings(value, &IgnoredFields::default())
+}
+
+/// Like [`registration`], and adds the fields without effect to `ignored`.
+pub fn registration_with_warnings(
+    value: &Value,
+    ignored: &IgnoredFields,
+) -> Result<(Text, Registration), DefinitionError> {
+    let fields = RecordFields::new(value, RecordFormat::Catalog)?.reporting_to(ignored);
+    let (dc, registration) = registration::read(fields)?;
+
+    // The registration would overwrite the node.
+    ignored.guard(&["skipnodeupdate"], &registration.skip_node_update.into())?;
+    if registration.checks.is_empty() {
+        ignored.guard(CHECKS, &Value::Null)?;
+    }
+    if registration.checks.iter().any(|check| check.service_id.is_empty()) {
+        ignored.guard(SERVICE_OF_CHECK, &Value::Null)?;
+    }
+    Ok((dc, registration))
 }
 
 /// Parses a deregistration from the catalog. Also returns the datacenter that it names, or an empty
@@ -92,7 +137,15 @@ pub fn deregistration(value: &Value) -> Result<(Text, Deregistration), Definitio
 
 /// Parses a transaction's operation on the catalog; `None` if it is about something else.
 pub fn operation(value: &Value) -> Result<Option<CatalogOp>, DefinitionError> {
-    operation::read(RecordFields::new(value, RecordFormat::Catalog)?)
+    operation_with_warnings(value, &IgnoredFields::default())
+}
+
+/// Like [`operation`], and adds the fields without effect to `ignored`, which must be empty.
+pub fn operation_with_warnings(
+    value: &Value,
+    ignored: &IgnoredFields,
+) -> Result<Option<CatalogOp>, DefinitionError> {
+    operation::read(RecordFields::new(value, RecordFormat::Catalog)?.reporting_to(ignored), ignored)
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@
 //! `enable_tag_override`. As in Go, null counts as missing, and a missing field has the zero value
 //! of its type ([`FromJson`]). [`RecordFields::normalize`] reads records that are stored as JSON.
 
+pub mod ignored;
 pub mod limits;
 
 mod schema;
@@ -25,7 +26,10 @@ use serde_json::{Map, Value};
 pub use schema::{FieldType, ObjectSchema, normalize};
 pub use value::{FromJson, JsonField};
 
-use self::spelling::normalized;
+use self::{
+    ignored::{IgnoredFields, Place},
+    spelling::normalized,
+};
 use crate::catalog::Text;
 
 /// Where a record comes from, which determines what is accepted.
@@ -37,7 +41,7 @@ pub enum RecordFormat {
     /// A configuration file. Durations need a unit, HCL blocks are lists of one object, and a single
     /// value is a list of one.
     File,
-    /// The API of the catalog. Unknown fields are ignored, unless they are mistakes ([`spelling`]).
+    /// The API of the catalog. Unknown fields are [`ignored`].
     Catalog,
     /// Configuration entries and records of access control. Like Consul, converts texts, numbers
     /// and booleans to the type of their field, and single values to lists.
@@ -92,12 +96,14 @@ pub struct RecordFields<'a> {
     /// The names that were taken, each followed by a space.
     taken: String,
     format: RecordFormat,
+    /// Gets the fields without effect, also of the objects within this one.
+    ignored: Option<&'a IgnoredFields>,
 }
 
 impl<'a> RecordFields<'a> {
     /// Reads a whole record. Unlike within one, a list does not stand for a block.
     pub fn new(record: &'a Value, format: RecordFormat) -> Result<Self, FieldError> {
-        let value = JsonField { json: record, format };
+        let value = JsonField { json: record, format, ignored: None };
         if record.is_array() { Err(value.mismatch("an object")) } else { Self::from_json(value) }
     }
 
@@ -108,6 +114,11 @@ impl<'a> RecordFields<'a> {
             fields.repeated = fields.repeated.or(former.map(|_| written.as_str()));
         }
         fields
+    }
+
+    /// Records the fields that this object and the objects within it ignore.
+    pub fn reporting_to(self, ignored: &'a IgnoredFields) -> Self {
+        Self { ignored: Some(ignored), ..self }
     }
 
     pub fn format(&self) -> RecordFormat {
@@ -146,15 +157,17 @@ impl<'a> RecordFields<'a> {
     ) -> Result<T, FieldError> {
         self.taken.extend([name, " "]);
         let (written, json) = self.remaining.remove(name).unwrap_or((name, &Value::Null));
-        read(JsonField { json, format: self.format }).map_err(|error| error.in_field(written))
+        read(JsonField { json, format: self.format, ignored: self.ignored })
+            .map_err(|error| error.in_field(written))
     }
 
-    /// Rejects the fields that were not taken, except for the `ignored` ones.
-    pub fn finish(mut self, ignored: &[&str]) -> Result<(), FieldError> {
+    /// Rejects the fields that were not taken, except for the `known` ones. The catalog ignores them instead.
+    pub fn finish(mut self, known: &[&str]) -> Result<(), FieldError> {
         if self.format == RecordFormat::Catalog {
-            return self.reject_mistakes(ignored, spelling::CATALOG_FIELDS);
+            self.ignore_rest(known);
+            return Ok(());
         }
-        self.remaining.retain(|name, _| !ignored.contains(&name.as_str()));
+        self.remaining.retain(|name, _| !known.contains(&name.as_str()));
         let Some((name, (written, _))) = self.remaining.first_key_value() else { return Ok(()) };
         if self.format != RecordFormat::File {
             // Clients may depend on Consul's wording.
@@ -165,16 +178,15 @@ impl<'a> RecordFields<'a> {
         Err(FieldError::new(format!("unknown field {written:?}{advice}")))
     }
 
-    /// Like [`RecordFields::finish`], but rejects only [mistakes](spelling). `known` has the names of this
-    /// object that need not be taken, and `misplaced` names that belong elsewhere.
-    pub fn reject_mistakes(self, known: &[&str], misplaced: &[&str]) -> Result<(), FieldError> {
+    /// Reports the fields that were not taken as [`ignored`], except for the `known` ones.
+    pub fn ignore_rest(self, known: &[&str]) {
+        let Some(ignored) = self.ignored else { return };
         for (name, (written, value)) in &self.remaining {
             if !known.contains(&name.as_str()) {
                 let own = self.taken.split_whitespace().chain(known.iter().copied());
-                spelling::check_unknown(written, value, own, misplaced)?;
+                ignored.add(Place::Body, written, value, own);
             }
         }
-        Ok(())
     }
 
     /// Returns the names of the fields that were not taken.

@@ -22,6 +22,7 @@ use crate::{
     acl::Secret,
     catalog::{CheckStatus, Selection, StrMap, Text},
     error::RpcError,
+    json_record::ignored::IgnoredFields,
 };
 use template::QueryTemplate;
 
@@ -140,14 +141,20 @@ impl PreparedQueryDefinition {
     /// Parses and validates a client's definition. `is_new`: the query is being created, so it must
     /// not contain an ID.
     pub fn parse(text: &str, is_new: bool) -> Result<Self, RpcError> {
-        let undecoded = |error| RpcError::Bad(format!("Request decode failed: {error}"));
-        let mut fields: QueryFields = schema::parse(text).map_err(undecoded)?;
+        let mut fields: QueryFields =
+            schema::parse(text, &IgnoredFields::default()).map_err(undecoded)?;
         if is_new && !fields.id.is_empty() {
             let reason = "ID must be empty when creating a new prepared query";
             return Err(RpcError::Failed(reason.to_owned()));
         }
         fields.id.clear();
         Self::from_fields(fields).map_err(RpcError::Failed)
+    }
+
+    /// Adds the fields of a client's definition that have no effect to `ignored`, which has the parameters of its request.
+    /// Fails if ignoring one of them would do harm.
+    pub fn check_fields(text: &str, ignored: &IgnoredFields) -> Result<(), RpcError> {
+        schema::parse(text, ignored).map(drop).map_err(undecoded)
     }
 
     /// Restores a definition from storage; `None` if this version can't parse it.
@@ -315,6 +322,10 @@ fn check_dc(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Datacenter::new(name).map(drop).map_err(|error| format!("Failover: {error}"))
+}
+
+fn undecoded(error: serde_json::Error) -> RpcError {
+    RpcError::Bad(format!("Request decode failed: {error}"))
 }
 
 fn compile_template(fields: &QueryFields) -> Result<Option<QueryTemplate>, TemplateError> {

@@ -47,6 +47,11 @@ impl StreamingResponse {
 }
 
 impl ApiResponse {
+    /// Returns the agent's description of the fields that it has ignored.
+    pub fn warning(&self) -> Option<&str> {
+        self.headers.get("x-causeway-warning")?.to_str().ok()
+    }
+
     /// Returns the body of a successful response.
     pub fn ok(self) -> anyhow::Result<Bytes> {
         if self.status.is_success() { Ok(self.body) } else { Err(self.error()) }

@@ -14,12 +14,15 @@ use api::{
         SERF_HEALTH, SERVICE_MAINTENANCE, Text, fold, to_json,
     },
     definition::{self, CheckDefinition, Probe, ServiceDefinition},
+    json_record::ignored::IgnoredFields,
     rpc::RpcError,
 };
-use host::blocking;
 use serde_json::Value;
-use tokio::time::{Instant, timeout_at};
-use topology::{Datacenter, collect::CollectTree};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, timeout_at},
+};
+use topology::Datacenter;
 
 use super::Agent;
 use crate::{
@@ -86,11 +89,12 @@ impl Agent {
     pub async fn register_service(
         &self,
         definition: &Value,
+        ignored: &IgnoredFields,
         token: Secret,
         replace: bool,
     ) -> Result<(), RpcError> {
-        let mut definition =
-            definition::service(definition).map_err(|error| RpcError::Bad(error.to_string()))?;
+        let mut definition = definition::service_with_warnings(definition, ignored)
+            .map_err(|error| RpcError::Bad(error.to_string()))?;
         definition.all_checks().try_for_each(|check| self.check_scripts_allowed(check))?;
         definition.set_token(token);
         for part in [&definition].into_iter().chain(definition.sidecar.as_deref()) {
@@ -195,7 +199,7 @@ impl Agent {
         added: &[CheckDefinition],
         replace: bool,
     ) -> Result<(), RpcError> {
-        let mut ids: BTreeSet<Text> = added.iter().map(|it| it.id.clone()).collect_set();
+        let mut ids: BTreeSet<Text> = added.iter().map(|it| it.id.clone()).collect();
         if !replace {
             self.local.read(|state| {
                 let own =
@@ -225,7 +229,7 @@ impl Agent {
         let changes = self.local.changes();
         let local = self.local.clone();
         // The change blocks, because it writes to disk.
-        let changed = blocking::spawn(move || change(&local)).await;
+        let changed = spawn_blocking(move || change(&local)).await;
         let changed = changed.map_err(|error| RpcError::Failed(error.to_string()))?;
         changed.map_err(|error| RpcError::Failed(error.to_string()))?;
         // A TTL check with an unchanged result has nothing to sync.

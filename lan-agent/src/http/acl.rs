@@ -14,9 +14,9 @@ use api::{
     token_name::TokenName,
 };
 use axum::http::StatusCode;
-use host::blocking;
 use serde::Deserialize;
 use serde_json::Value;
+use tokio::task::spawn_blocking;
 use tracing::info;
 
 use super::{
@@ -259,13 +259,15 @@ pub(super) async fn set_agent_token(mut cx: RequestContext) -> ApiResult {
     let name = cx.path_end()?;
     let setting = "The limit for tokens is not configurable.";
     let body = cx.receive_body(TOKEN_BODY_LEN_MAX, setting).await?;
-    let NewToken { token } = go_json::decode(&body, &["token"])?;
+    let NewToken { token } = go_json::decode(&body, &["token"], &cx.ignored)?;
+    // Without its token, the request removes the agent's token.
+    cx.ignored.guard(&["token"], &token.expose().into())?;
     let Some(name) = TokenName::parse(&name) else {
         let text = format!("Token {name:?} is unknown");
         return Err(RequestError::new(StatusCode::NOT_FOUND, text));
     };
     let tokens = cx.agent.config.tokens.clone();
-    let saved = blocking::spawn(move || tokens.set(name, token)).await;
+    let saved = spawn_blocking(move || tokens.set(name, token)).await;
     saved?.map_err(|error| {
         RequestError::internal(format!("The token is set, but could not be saved: {error}"))
     })?;

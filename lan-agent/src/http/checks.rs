@@ -87,10 +87,10 @@ pub(super) async fn deregister(cx: RequestContext) -> ApiResult {
 pub(super) async fn update(mut cx: RequestContext) -> ApiResult {
     let id = cx.path_end()?;
     let value = read_json(&mut cx).await?;
-    let mut fields = RecordFields::new(&value, RecordFormat::Agent)?;
+    let mut fields = RecordFields::new(&value, RecordFormat::Agent)?.reporting_to(&cx.ignored);
     let status = fields.text("status")?;
     let output = fields.text("output")?.to_string();
-    fields.reject_mistakes(&[], &[])?;
+    fields.ignore_rest(&[]);
     let Some(health) = CheckStatus::from_name(&status) else {
         return Err(RequestError::bad_request(format!("Invalid check status: '{status}'")));
     };

@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 use api::{
     acl::{Authorizer, Secret},
     catalog::{CatalogLookup, Text},
+    json_record::ignored::{DATACENTER, IgnoredFields},
     rpc::{
         Answer, Blocking, Consistency, Operation, RpcError, RpcRequest, TraceId, UnionLookup,
         import::Author,
@@ -41,6 +42,7 @@ use super::{
     rules::{AccessRules, HttpLimits, PeerAddress},
     tree_reads::{self, TreeReads},
     union::{DatacenterSelection, parse_index_vector},
+    warnings::LoggedWarnings,
 };
 use crate::{
     agent::{
@@ -85,6 +87,7 @@ pub(super) struct HttpState {
     pub(super) bodies: BodyReceiver,
     /// Answers from the state of this agent.
     pub(super) long_work: LongWork<Option<ClientKey>>,
+    pub(super) logged_warnings: LoggedWarnings,
 }
 
 pub(super) struct RequestContext {
@@ -94,6 +97,8 @@ pub(super) struct RequestContext {
     pub(super) parts: Box<Parts>,
     pub(super) query: QueryParams,
     pub(super) trace_id: TraceId,
+    /// The response gets a warning about these.
+    pub(super) ignored: IgnoredFields,
     state: Arc<HttpState>,
     /// Empty after it was received. In a mutex only because it is not `Sync`, but the context has to
     /// be: futures borrow it.
@@ -129,6 +134,7 @@ impl HttpState {
             tree_reads: TreeReads::without_join_window(),
             bodies: BodyReceiver::new(),
             long_work: LongWork::default(),
+            logged_warnings: LoggedWarnings::new(Instant::now()),
         }
     }
 }
@@ -150,6 +156,7 @@ impl RequestContext {
             bounds: state.bounds,
             query,
             parts: Box::new(parts),
+            ignored: IgnoredFields::default(),
             state: state.clone(),
             body: Mutex::new(body),
         }
@@ -190,6 +197,21 @@ impl RequestContext {
     pub(super) fn remote_datacenter(&self) -> Result<Option<Datacenter>, RequestError> {
         let dc = self.options()?.single_datacenter()?.dc;
         Ok(dc.filter(|dc| *dc != self.agent.config.me.dc))
+    }
+
+    /// Fails if an ignored field or parameter names another datacenter than the one that gets the request. That is
+    /// `in_body`, or else the one in the parameters, or else the local one.
+    pub(super) fn guard_datacenter(
+        &self,
+        in_body: Option<&Datacenter>,
+    ) -> Result<(), RequestError> {
+        if self.ignored.is_empty() {
+            return Ok(());
+        }
+        let in_query = self.query.get("dc").filter(|dc| !dc.is_empty());
+        let named = in_body.map(Datacenter::as_str).or(in_query);
+        let dc = named.unwrap_or(self.agent.config.me.dc.as_str());
+        Ok(self.ignored.guard(DATACENTER, &dc.into())?)
     }
 
     /// Resolves what the token of the request permits.

@@ -21,7 +21,8 @@ use super::{
 const BODY_LEN_MAX: usize = 16 * 1024;
 
 /// The fields of [`CoordinateBody`], and of its coordinate.
-const FIELDS: [&str; 7] = ["datacenter", "node", "coord", "vec", "error", "adjustment", "height"];
+const FIELDS: [&str; 8] =
+    ["datacenter", "node", "segment", "coord", "vec", "error", "adjustment", "height"];
 
 #[derive(Deserialize)]
 struct CoordinateBody {
@@ -49,12 +50,14 @@ pub(super) async fn datacenters(cx: RequestContext) -> ApiResult {
 pub(super) async fn update(mut cx: RequestContext) -> ApiResult {
     let setting = "The limit for coordinates is not configurable.";
     let body = cx.receive_body(BODY_LEN_MAX, setting).await?;
-    let CoordinateBody { datacenter, node, coord: coordinate } = go_json::decode(&body, &FIELDS)?;
+    let CoordinateBody { datacenter, node, coord: coordinate } =
+        go_json::decode(&body, &FIELDS, &cx.ignored)?;
     if node.is_empty() {
         return Err(RequestError::bad_request("Missing node name"));
     }
     coordinate.validate().map_err(|error| RequestError::bad_request(error.to_string()))?;
     let dc = (!datacenter.is_empty()).then(|| Datacenter::new(datacenter)).transpose()?;
+    cx.guard_datacenter(dc.as_ref())?;
     cx.call_in(dc, Operation::CoordinateUpdate(CoordinateUpdate { node, coordinate })).await?;
     Ok(ApiReply::empty())
 }

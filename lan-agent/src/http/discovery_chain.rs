@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::{
     discovery_chain::ChainRequest,
     gateway_mode::GatewayMode,
-    json_record::{FieldError, RecordFields, RecordFormat},
+    json_record::{FieldError, RecordFields, RecordFormat, ignored::IgnoredFields},
     protocol::Protocol,
     rpc::mesh::MeshRead,
 };
@@ -32,7 +32,7 @@ pub(super) async fn read(mut cx: RequestContext) -> ApiResult {
     };
     if cx.parts.method == Method::POST {
         let body = cx.receive_body(OVERRIDES_LEN_MAX, "The limit is not configurable.").await?;
-        add_overrides(&mut request, &body).map_err(|error| {
+        add_overrides(&mut request, &body, &cx.ignored).map_err(|error| {
             RequestError::bad_request(format!("Request decoding failed: {error}"))
         })?;
     }
@@ -41,12 +41,16 @@ pub(super) async fn read(mut cx: RequestContext) -> ApiResult {
     Ok(cached_reply(&cx, found, CachePolicy::IfRequested))
 }
 
-fn add_overrides(request: &mut ChainRequest, body: &[u8]) -> Result<(), FieldError> {
+fn add_overrides(
+    request: &mut ChainRequest,
+    body: &[u8],
+    ignored: &IgnoredFields,
+) -> Result<(), FieldError> {
     if body.trim_ascii().is_empty() {
         return Ok(());
     }
     let body: Value = serde_json::from_slice(body).map_err(FieldError::new)?;
-    let mut fields = RecordFields::new(&body, RecordFormat::Converted)?;
+    let mut fields = RecordFields::new(&body, RecordFormat::Converted)?.reporting_to(ignored);
     let timeout: Duration = fields.get("overrideconnecttimeout")?;
     request.connect_timeout = Some(timeout).filter(|timeout| !timeout.is_zero());
     let protocol = fields.text("overrideprotocol")?;
@@ -55,8 +59,8 @@ fn add_overrides(request: &mut ChainRequest, body: &[u8]) -> Result<(), FieldErr
     }
     let mut gateway: RecordFields<'_> = fields.get("overridemeshgateway")?;
     let mode = gateway.text("mode")?;
-    gateway.reject_mistakes(&[], &["overrideconnecttimeout", "overrideprotocol"])?;
-    fields.reject_mistakes(&[], &["dc", "mode"])?;
+    gateway.ignore_rest(&[]);
+    fields.ignore_rest(&[]);
     if !mode.is_empty() {
         request.gateway_mode = Some(GatewayMode::parse(&mode).map_err(FieldError::new)?);
     }

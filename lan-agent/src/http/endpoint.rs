@@ -1,8 +1,5 @@
 //! What every request passes on its way to a handler and back: tracing, the rules of the configuration,
 //! the check of its token, logs and metrics.
-//!
-//! [`Endpoint::new`] erases the type of the handler. So this code, and the code of axum around it, is
-//! compiled once rather than for each of more than a hundred handlers.
 
 use std::sync::Arc;
 
@@ -23,7 +20,7 @@ use super::{
     error::RequestError,
     reply::{ApiReply, ApiResult, ResponseOptions},
     rules::is_read,
-    unsupported, write_params,
+    unsupported, warnings, write_params,
 };
 
 /// A handler and the access that it requires. It implements axum's [`Handler`] itself, because axum would
@@ -76,10 +73,18 @@ async fn handle(endpoint: Endpoint, state: Arc<HttpState>, cx: RequestContext) -
     let options = ResponseOptions::from_request(&cx);
     let blocking = cx.query.has("index");
     let trace = cx.trace_id;
+    let ignored = cx.ignored.clone();
     let outcome = match allowed {
         Ok(()) => (endpoint.handler)(cx).await,
         Err(failure) => Err(failure),
     };
+    let outcome = outcome.map(|reply| {
+        let Some(warning) = warnings::describe(&ignored) else { return reply };
+        if state.logged_warnings.admit(&warning, began) {
+            warn!(%method, path, client = client.as_ref().map(display), %warning, "a part of a request has no effect");
+        }
+        reply.with_warning(&warning)
+    });
     let reply = outcome.unwrap_or_else(|failure| {
         if failure.status.is_server_error() {
             warn!(
@@ -109,7 +114,7 @@ fn check_rules(state: &HttpState, cx: &RequestContext, path: &str) -> Result<(),
     state.rules.check(method, path, cx.peer())?;
     if !is_read(method) {
         state.origins.sender(&cx.parts.headers)?;
-        write_params::check_spelling(path, &cx.query)?;
+        write_params::check(cx, path)?;
     }
     access::check_enabled(&state.agent, path)
 }

@@ -3,7 +3,10 @@
 
 use std::borrow::Cow;
 
-use api::json_record::{FieldError, RecordFields, RecordFormat, spelling::normalized};
+use api::json_record::{
+    ignored::{IgnoredFields, Place},
+    spelling::normalized,
+};
 use serde::{
     Deserialize,
     de::{DeserializeOwned, IgnoredAny},
@@ -48,23 +51,35 @@ fn value(body: &[u8]) -> Result<Value, RequestError> {
 }
 
 /// Decodes an object, or a list of objects, whose type accepts field names in lower case. Null counts as missing.
-/// Fields that resemble one of its `names`, at any level, are rejected, and so is a datacenter, which is a parameter.
-pub(super) fn decode<T: DeserializeOwned>(body: &[u8], names: &[&str]) -> Result<T, RequestError> {
+/// `names` has its fields at all levels. Other fields are added to `ignored`.
+pub(super) fn decode<T: DeserializeOwned>(
+    body: &[u8],
+    names: &[&str],
+    ignored: &IgnoredFields,
+) -> Result<T, RequestError> {
     let value = value(body)?;
-    reject_mistakes(&value, names).map_err(decode_error)?;
+    find_ignored(&value, names, ignored);
     serde_json::from_value(with_lowercase_names(value)).map_err(decode_error)
 }
 
-fn reject_mistakes(value: &Value, names: &[&str]) -> Result<(), FieldError> {
+/// Adds the fields whose [`normalized`] names are not among `names` to `ignored`.
+pub(super) fn find_ignored(value: &Value, names: &[&str], ignored: &IgnoredFields) {
     match value {
         Value::Object(object) => {
-            let fields = RecordFields::of_object(object, RecordFormat::Agent);
-            fields.reject_mistakes(names, &["datacenter", "dc"])?;
-            let mut known = object.iter().filter(|(name, _)| names.contains(&&*normalized(name)));
-            known.try_for_each(|(_, inner)| reject_mistakes(inner, names))
+            // `Note` beside `Node` is no misspelling.
+            let present: Vec<String> = object.keys().map(|name| normalized(name)).collect();
+            let absent = names.iter().filter(|name| !present.iter().any(|it| it == *name));
+            let absent: Vec<&str> = absent.copied().collect();
+            for (written, inner) in object {
+                if names.contains(&normalized(written).as_str()) {
+                    find_ignored(inner, names, ignored);
+                } else {
+                    ignored.add(Place::Body, written, inner, absent.iter().copied());
+                }
+            }
         }
-        Value::Array(items) => items.iter().try_for_each(|item| reject_mistakes(item, names)),
-        _ => Ok(()),
+        Value::Array(items) => items.iter().for_each(|item| find_ignored(item, names, ignored)),
+        _ => {}
     }
 }
 
@@ -113,7 +128,12 @@ mod tests {
             #[serde(default)]
             size: u8,
         }
-        let body: Body = decode(br#"{"NAME": "Web", "Size": null}"#, &["name", "size"]).unwrap();
+        let body: Body = decode(
+            br#"{"NAME": "Web", "Size": null}"#,
+            &["name", "size"],
+            &IgnoredFields::default(),
+        )
+        .unwrap();
         assert_eq!((body.name.as_str(), body.size), ("Web", 0));
     }
 }

@@ -33,7 +33,10 @@ struct RequestedPermission {
 pub(super) async fn authorize(mut cx: RequestContext) -> ApiResult {
     let body = cx.receive_body(BODY_LEN_MAX, "Ask for fewer permissions.").await?;
     let requested: Vec<RequestedPermission> =
-        go_json::decode(&body, &["resource", "segment", "access"])?;
+        go_json::decode(&body, &["resource", "segment", "access"], &cx.ignored)?;
+    // The answer would be about another name, or about the tokens of another datacenter.
+    cx.ignored.guard(&["segment"], &serde_json::Value::Null)?;
+    cx.guard_datacenter(None)?;
     if requested.len() > PERMISSIONS_MAX {
         let text = format!("More than {PERMISSIONS_MAX} permissions in one request");
         return Err(RequestError::new(StatusCode::BAD_REQUEST, text));

@@ -8,6 +8,7 @@
 
 use api::{
     catalog::Text,
+    json_record::ignored::DATACENTER,
     rpc::{
         Answer, Operation,
         acl::Confidential,
@@ -16,6 +17,7 @@ use api::{
 };
 use futures::future::join_all;
 use serde::Deserialize;
+use serde_json::Value;
 use topology::{Datacenter, boolean};
 
 use super::{
@@ -58,7 +60,9 @@ pub(super) async fn change(
     check_relay_factor(&cx)?;
     let setting = "A gossip key has 16, 24 or 32 bytes.";
     let KeyBody { key } =
-        go_json::decode(&cx.receive_body(BODY_LEN_MAX, setting).await?, &["key"])?;
+        go_json::decode(&cx.receive_body(BODY_LEN_MAX, setting).await?, &["key"], &cx.ignored)?;
+    // The request changes all datacenters, whichever one it names.
+    cx.ignored.guard(DATACENTER, &Value::Null)?;
     if key.is_empty() {
         return Err(RequestError::bad_request("Missing Key in the request body"));
     }

@@ -11,10 +11,14 @@ use api::rpc::{
 use super::{
     context::RequestContext,
     error::RequestError,
+    go_json,
     query_params::QueryParams,
     reply::{ApiReply, ApiResult, IndexHeader},
     unsupported::redirect_to_clean_path,
 };
+
+/// The names by which a client may mean the keys that a request deletes.
+pub(super) const TREE_SELECTION: &[&str] = &["prefix", "key", "filter"];
 
 /// `GET`: one key, all entries below it with `?recurse`, or only the keys with `?keys`.
 pub(super) async fn get(cx: RequestContext) -> ApiResult {
@@ -51,6 +55,7 @@ pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
     let key = require_key(cx.path_end()?)?;
     let query = &cx.query;
     check_exclusive(query, &["cas", "acquire", "release"])?;
+    guard_lock(&cx, query.get("acquire").or(query.get("release")))?;
     let lock = [("acquire", LockVerb::Acquire), ("release", LockVerb::Release)];
     let lock = lock.into_iter().find_map(|(name, verb)| Some((verb, query.get(name)?.into())));
     let flags = query.number("flags")?.unwrap_or(0);
@@ -67,13 +72,17 @@ pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
 }
 
 /// `DELETE`: deletes a key, with `?cas` only if its index matches, or a tree with `?recurse`.
-pub(super) async fn delete(cx: RequestContext) -> ApiResult {
+pub(super) async fn delete(mut cx: RequestContext) -> ApiResult {
     if let Some(redirect) = redirect_empty_segments(&cx) {
         return Ok(redirect);
     }
     let key = cx.path_end()?;
+    if cx.query.has("recurse") {
+        guard_tree(&mut cx, &key).await?;
+    }
     let query = &cx.query;
     check_exclusive(query, &["recurse", "cas"])?;
+    guard_lock(&cx, None)?;
     let operation = if query.has("recurse") {
         Operation::Write(RecordWrite::KvDeleteTree { prefix: key })
     } else {
@@ -83,6 +92,24 @@ pub(super) async fn delete(cx: RequestContext) -> ApiResult {
         })
     };
     cx.answer_call(operation).await
+}
+
+/// Fails if a parameter or the body selects other keys than the path, which alone decides what is deleted.
+async fn guard_tree(cx: &mut RequestContext, prefix: &str) -> Result<(), RequestError> {
+    let body = cx.receive_body(cx.bounds.value_len_max, "").await.unwrap_or_default();
+    if let Ok(fields) = serde_json::from_slice(&body) {
+        go_json::find_ignored(&fields, &[], &cx.ignored);
+    }
+    Ok(cx.ignored.guard(TREE_SELECTION, &prefix.into())?)
+}
+
+/// Fails if `?lock` or `?session` names another session than the request uses: the client would believe that the lock
+/// protects its write.
+fn guard_lock(cx: &RequestContext, session: Option<&str>) -> Result<(), RequestError> {
+    if cx.ignored.is_empty() {
+        return Ok(());
+    }
+    Ok(cx.ignored.guard(&["lock", "session"], &session.into())?)
 }
 
 fn redirect_empty_segments(cx: &RequestContext) -> Option<ApiReply> {

@@ -8,8 +8,8 @@ use api::{
     versions::CONSUL_VERSION,
 };
 use axum::http::header;
-use host::blocking;
 use serde_json::{Value, json};
+use tokio::task::spawn_blocking;
 use topology::{
     Datacenter, MemberProfile, MemberStatus, NodeRole, PoolMember, member::segment_label,
 };
@@ -125,7 +125,7 @@ pub(super) async fn version(cx: RequestContext) -> ApiResult {
 /// `/v1/agent/host`.
 pub(super) async fn host(cx: RequestContext) -> ApiResult {
     let now_ms = cx.agent.now_ms();
-    let text = blocking::spawn(move || host_info::describe(now_ms).to_string()).await?;
+    let text = spawn_blocking(move || host_info::describe(now_ms).to_string()).await?;
     Ok(ApiReply::json(text))
 }
 

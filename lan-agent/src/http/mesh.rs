@@ -7,7 +7,10 @@ use answers::{
 };
 use api::{
     catalog::Text,
-    json_record::spelling::{normalized, resembles},
+    json_record::{
+        FieldError,
+        ignored::{IgnoredFields, Place},
+    },
     mesh_ca::CONFIGURATION_LEN_MAX,
     rpc::{
         Answer, AnswerOutcome, Operation, RecordRead,
@@ -33,6 +36,8 @@ const REPORT_SECONDS: f64 = 5.0;
 
 const USAGE_FIELDS: [&str; 4] = ["Proxy", "Service", "Inbound", "Upstreams"];
 const TRAFFIC_FIELDS: [&str; 5] = ["OpenConnections", "Rate", "Requests", "Errors", "LatencyMs"];
+const UPSTREAM_FIELDS: [&str; 7] =
+    ["Datacenter", "Service", "OpenConnections", "Rate", "Requests", "Errors", "LatencyMs"];
 
 const FIXED_LIMIT: &str = "The limit is not configurable.";
 
@@ -83,13 +88,17 @@ pub(super) async fn leaf(cx: RequestContext) -> ApiResult {
 /// `PUT /v1/federation/mesh/usage`.
 pub(super) async fn report_usage(mut cx: RequestContext) -> ApiResult {
     let body = cx.receive_json(USAGE_LEN_MAX, FIXED_LIMIT).await?;
-    let report = parse_report(cx.agent.config.me.name.as_str().into(), &body)?;
+    let report = parse_report(cx.agent.config.me.name.as_str().into(), &body, &cx.ignored)?;
     cx.answer_call(Operation::ReportTraffic(report)).await
 }
 
-fn parse_report(node: Text, body: &str) -> Result<TrafficReport, RequestError> {
+fn parse_report(
+    node: Text,
+    body: &str,
+    ignored: &IgnoredFields,
+) -> Result<TrafficReport, RequestError> {
     let report: UsageReport = serde_json::from_str(body).map_err(decode_error)?;
-    check_fields(&serde_json::from_str(body).map_err(decode_error)?)?;
+    check_fields(&serde_json::from_str(body).map_err(decode_error)?, ignored)?;
     let mut upstreams = Vec::new();
     for upstream in report.upstreams {
         upstreams.push((upstream.datacenter, upstream.service.into(), traffic(&upstream.traffic)?));
@@ -100,28 +109,20 @@ fn parse_report(node: Text, body: &str) -> Result<TrafficReport, RequestError> {
     Ok(TrafficReport { node, proxy, service, inbound, upstreams })
 }
 
-/// Rejects misspelled and misplaced fields. A report with `Error` instead of `Errors` would count as one without errors.
-fn check_fields(report: &Value) -> Result<(), RequestError> {
-    check_spelling(report, &USAGE_FIELDS)?;
-    if let Some(name) = TRAFFIC_FIELDS.iter().find(|name| report.get(name).is_some()) {
-        return Err(RequestError::bad_request(format!(
-            "{name} has no effect at the top: move it into Inbound or Upstreams"
-        )));
-    }
+/// Adds unknown fields to `ignored`. Rejects those without which a report would count as one without errors, such as
+/// `Error` instead of `Errors`.
+fn check_fields(report: &Value, ignored: &IgnoredFields) -> Result<(), FieldError> {
     let upstreams = report["Upstreams"].as_array().into_iter().flatten();
-    upstreams.chain([&report["Inbound"]]).try_for_each(|it| check_spelling(it, &TRAFFIC_FIELDS))
-}
-
-fn check_spelling(object: &Value, known: &[&str]) -> Result<(), RequestError> {
-    let names = object.as_object().into_iter().flat_map(|fields| fields.keys());
-    for name in names.filter(|name| !known.contains(&name.as_str())) {
-        if let Some(known) = known.iter().find(|it| resembles(&normalized(name), &normalized(it))) {
-            return Err(RequestError::bad_request(format!(
-                "json: unknown field {name:?}: did you mean {known:?}?"
-            )));
+    let objects = upstreams.map(|upstream| (upstream, &UPSTREAM_FIELDS[..]));
+    let objects =
+        objects.chain([(report, &USAGE_FIELDS[..]), (&report["Inbound"], &TRAFFIC_FIELDS)]);
+    for (object, known) in objects {
+        let fields = object.as_object().into_iter().flatten();
+        for (name, value) in fields.filter(|(name, _)| !known.contains(&name.as_str())) {
+            ignored.add(Place::Body, name, value, known.iter().copied());
         }
     }
-    Ok(())
+    ignored.guard(&["inbound", "upstreams", "requests", "errors"], &Value::Null)
 }
 
 /// Reads from the authority, and creates it if it does not exist.
@@ -162,7 +163,8 @@ mod tests {
     use super::*;
 
     fn parse(fields: &str) -> Result<TrafficReport, RequestError> {
-        parse_report("node".into(), &format!(r#"{{"Proxy":"lb","Service":"api",{fields}}}"#))
+        let body = format!(r#"{{"Proxy":"lb","Service":"api",{fields}}}"#);
+        parse_report("node".into(), &body, &IgnoredFields::default())
     }
 
     #[test]
@@ -173,12 +175,12 @@ mod tests {
     }
 
     #[test]
-    fn misspelled_and_misplaced_fields_are_rejected() {
+    fn a_report_that_would_lose_its_errors_is_rejected() {
         for (fields, advice) in [
-            (r#""Upstream":[]"#, "Upstreams"),
+            (r#""Upstream":[{"Service":"db"}]"#, "Upstreams"),
             (r#""Inbound":{"requests":1}"#, "Requests"),
             (r#""Upstreams":[{"Service":"db","Datacenter":"dc2","Error":1}]"#, "Errors"),
-            (r#""Errors":1"#, "move it into"),
+            (r#""Errors":1"#, "no effect in this place"),
         ] {
             let error = format!("{:?}", parse(fields).unwrap_err());
             assert!(error.contains(advice), "{error}");

@@ -12,9 +12,8 @@ use axum::{
     body::Body,
     http::{HeaderValue, StatusCode, header},
 };
-use host::blocking;
 use pprof::{ProfilerGuard, ProfilerGuardBuilder, Report};
-use tokio::time::sleep;
+use tokio::{task::spawn_blocking, time::sleep};
 
 use self::format::Stack;
 use super::{
@@ -50,12 +49,12 @@ pub(super) async fn cpu(cx: RequestContext) -> ApiResult {
         },
     };
     let duration = Duration::from_secs(seconds);
-    let guard = blocking::spawn(start).await??;
+    let guard = spawn_blocking(start).await??;
     tokio::select! {
         () = sleep(duration) => {}
         () = cx.agent.stopping().cancelled() => {}
     }
-    let profile = blocking::spawn(move || finish(&guard, duration)).await??;
+    let profile = spawn_blocking(move || finish(&guard, duration)).await??;
     let reply = ApiReply::stream(Body::from(profile));
     let content_type = HeaderValue::from_static("application/octet-stream");
     Ok(reply.with_header(header::CONTENT_TYPE, content_type))

@@ -8,6 +8,7 @@ use api::{
         AnswerFormat, CatalogLookup, LookupSubject, PreparedQueryRun, Selection, TargetSelection,
         Text,
     },
+    prepared_query::PreparedQueryDefinition,
     rpc::{Operation, RecordRead, RecordWrite},
 };
 use axum::http::StatusCode;
@@ -118,7 +119,11 @@ fn client_ip(cx: &RequestContext) -> Text {
 }
 
 async fn read_body(cx: &mut RequestContext) -> Result<Text, RequestError> {
-    cx.receive_json(BODY_LEN_MAX, "The limit for prepared queries is not configurable.").await
+    let setting = "The limit for prepared queries is not configurable.";
+    let query = cx.receive_json(BODY_LEN_MAX, setting).await?;
+    PreparedQueryDefinition::check_fields(&query, &cx.ignored)?;
+    cx.guard_datacenter(None)?;
+    Ok(query)
 }
 
 /// Parses the ID of a query. Names are not accepted.

@@ -40,6 +40,7 @@ const SOURCE: HeaderName = HeaderName::from_static("x-causeway-source");
 const DEFAULT_ACL_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
 const FILTERED: HeaderName = HeaderName::from_static("x-consul-results-filtered-by-acls");
 const LOCK_FENCE: HeaderName = HeaderName::from_static("x-causeway-lock-fence");
+const WARNING: HeaderName = HeaderName::from_static("x-causeway-warning");
 const MIRROR: HeaderValue = HeaderValue::from_static("mirror");
 const DATACENTER_PATH: HeaderName = HeaderName::from_static("x-causeway-path");
 const SERVED_DC: HeaderName = HeaderName::from_static("x-causeway-served-dc");
@@ -154,6 +155,14 @@ impl ApiReply {
     /// Tells the client that records are missing because of its token.
     pub(super) fn with_filtered_mark(self) -> Self {
         self.with_header(FILTERED, TRUE)
+    }
+
+    /// Tells the client that a part of its request has had no effect. The text is printable ASCII.
+    pub(super) fn with_warning(self, text: &str) -> Self {
+        match HeaderValue::from_str(text) {
+            Ok(value) => self.with_header(WARNING, value),
+            Err(_) => self,
+        }
     }
 
     pub(super) fn with_header(mut self, name: HeaderName, value: HeaderValue) -> Self {

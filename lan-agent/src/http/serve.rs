@@ -331,8 +331,7 @@ async fn tls_handshake(
     acceptor.accept(stream).await.map(Some)
 }
 
-/// The stream is boxed so that hyper's HTTP/1.1 and HTTP/2 servers are compiled once, and not for each of
-/// TCP, TLS and Unix sockets.
+/// Serves the requests of a TCP, TLS or Unix socket until the connection ends.
 async fn serve_connection(
     server: Arc<HttpServer>,
     stream: Box<dyn IoStream>,

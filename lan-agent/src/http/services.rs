@@ -84,7 +84,7 @@ pub(super) async fn get(cx: RequestContext) -> ApiResult {
 pub(super) async fn register(mut cx: RequestContext) -> ApiResult {
     let replace = cx.query.is_true("replace-existing-checks");
     let value = read_json(&mut cx).await?;
-    cx.agent.register_service(&value, cx.client_token(), replace).await?;
+    cx.agent.register_service(&value, &cx.ignored, cx.client_token(), replace).await?;
     Ok(ApiReply::empty())
 }
 

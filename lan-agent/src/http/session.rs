@@ -4,12 +4,14 @@ use std::{collections::HashSet, time::Duration};
 
 use api::{
     catalog::{SERF_HEALTH, Text},
+    json_record::{FieldError, ignored::IgnoredFields},
     rpc::{
         Operation, RecordRead, RecordWrite,
         session::{SessionBehavior, SessionDefinition, SessionSelect},
     },
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use topology::duration::{self, DurationError};
 
 use super::{
@@ -29,9 +31,9 @@ const LOCK_DELAY_DEFAULT: Duration = Duration::from_secs(15);
 /// Consul takes shorter lock delays for a number of seconds.
 const LOCK_DELAY_MIN: Duration = Duration::from_nanos(1000);
 
-/// The fields of [`SessionBody`].
-const FIELDS: [&str; 8] =
-    ["name", "node", "lockdelay", "behavior", "ttl", "checks", "nodechecks", "servicechecks"];
+/// The fields of [`SessionBody`] and [`ServiceCheck`].
+const FIELDS: [&str; 9] =
+    ["id", "name", "node", "lockdelay", "behavior", "ttl", "checks", "nodechecks", "servicechecks"];
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -47,7 +49,7 @@ struct SessionBody {
     servicechecks: Vec<ServiceCheck>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 enum LockDelay {
     Text(String),
@@ -78,8 +80,13 @@ pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
     };
     let setting = "The limit for sessions is not configurable.";
     let body = cx.receive_body(BODY_LEN_MAX, setting).await?;
-    let body =
-        if body.is_empty() { SessionBody::default() } else { go_json::decode(&body, &FIELDS)? };
+    let body = if body.is_empty() {
+        SessionBody::default()
+    } else {
+        go_json::decode(&body, &FIELDS, &cx.ignored)?
+    };
+    cx.guard_datacenter(None)?;
+    body.guard(&cx.ignored)?;
     cx.answer_call(Operation::SessionCreate(body.into_definition(origin)?)).await
 }
 
@@ -110,6 +117,21 @@ pub(super) async fn of_node(cx: RequestContext) -> ApiResult {
 }
 
 impl SessionBody {
+    /// Protects the settings that decide when the session ends, and what then happens to its locks.
+    fn guard(&self, ignored: &IgnoredFields) -> Result<(), FieldError> {
+        let behavior = if self.behavior.is_empty() { "release" } else { &self.behavior };
+        let default_delay = || duration::format(LOCK_DELAY_DEFAULT).into();
+        let lock_delay = self.lockdelay.as_ref().map_or_else(default_delay, |delay| json!(delay));
+        let node_checks = self.nodechecks.as_ref().or(self.checks.as_ref());
+        let node_checks = node_checks.map_or_else(|| json!([SERF_HEALTH]), |checks| json!(checks));
+        ignored.guard(&["ttl"], &json!(self.ttl))?;
+        ignored.guard(&["behavior"], &json!(behavior))?;
+        ignored.guard(&["lockdelay"], &lock_delay)?;
+        ignored.guard(&["node"], &json!(self.node))?;
+        ignored.guard(&["checks", "nodechecks"], &node_checks)?;
+        ignored.guard(&["servicechecks"], &Value::Null)
+    }
+
     /// Like Consul, returns 500 for valid JSON with invalid content.
     fn into_definition(self, origin: SessionOrigin) -> Result<SessionDefinition, RequestError> {
         let (node, remote) = match (self.node, origin) {

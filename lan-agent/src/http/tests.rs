@@ -1,6 +1,7 @@
 //! Tests the interface over real connections, with a fake RPC client.
 
 pub(super) mod fake;
+mod ignored_fields;
 
 mod acl;
 mod agent_services;
@@ -76,30 +77,6 @@ async fn datacenter_is_the_long_form_of_dc() {
     }
     let refused = rig.client.send("PUT", "/v1/kv/a?dc=dc2&datacenter=dc3", &[], "b").await;
     assert_eq!((refused.status, rig.fake.count()), (400, 3), "{}", refused.body);
-}
-
-#[tokio::test]
-async fn mistakes_that_would_change_a_write_are_rejected() {
-    let rig = HttpFixture::start(FakeRpcClient::answering(found(meta(13), "true")));
-    let with = |what: &str| format!(r#"{{"Node":"n1","Address":"10.0.0.1",{what}}}"#);
-    for (path, body, name) in [
-        ("/v1/kv/a?aquire=s", String::new(), "aquire"),
-        ("/v1/session/create", r#"{"TLL":"10s"}"#.to_owned(), "TLL"),
-        ("/v1/session/create", r#"{"Datacenter":"dc2"}"#.to_owned(), "Datacenter"),
-        ("/v1/coordinate/update", r#"{"Coord":{"Hieght":1}}"#.to_owned(), "Hieght"),
-        ("/v1/catalog/register", with(r#""Meta":{"a":"b"}"#), "Meta"),
-        ("/v1/catalog/register", with(r#""Service":{"Service":"x","Tag":["a"]}"#), "Tag"),
-        (
-            "/v1/catalog/register",
-            with(r#""Service":{"Service":"x","Check":{"Name":"k"}}"#),
-            "Check",
-        ),
-        ("/v1/catalog/register", with(r#""Check":{"Name":"k","HTTP":"http://a"}"#), "HTTP"),
-    ] {
-        let got = rig.client.send("PUT", path, &[], &body).await;
-        assert_eq!((got.status, rig.fake.count()), (400, 0), "{path} {body}: {}", got.body);
-        assert!(got.body.contains(&format!("{name:?}")), "{}", got.body);
-    }
 }
 
 #[tokio::test]

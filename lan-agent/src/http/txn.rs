@@ -1,8 +1,8 @@
 //! `/v1/txn`: transactions of KV and catalog operations.
 
 use api::{
-    definition::{self, DefinitionError},
-    json_record::{FieldError, RecordFields, RecordFormat},
+    definition::{self, DefinitionError, OPERATION_KINDS},
+    json_record::{FieldError, RecordFields, RecordFormat, ignored::IgnoredFields},
     rpc::{
         KvOp, KvVerb, Operation, TxnOp,
         operation::TXN_OPS_MAX,
@@ -17,39 +17,27 @@ use serde_json::{Deserializer, Value, json};
 use super::{
     context::RequestContext,
     error::RequestError,
+    kv::TREE_SELECTION,
     reply::{ApiReply, ApiResult},
 };
-
-/// The fields of an operation on a key, the other kinds of operations, and parameters.
-const OPERATION_FIELDS: [&str; 11] = [
-    "verb",
-    "key",
-    "value",
-    "flags",
-    "index",
-    "session",
-    "node",
-    "service",
-    "check",
-    "datacenter",
-    "dc",
-];
-
-/// Fields that clients of Consul send with a key, and that have no meaning here.
-const IGNORED_FIELDS: [&str; 6] =
-    ["createindex", "lockfence", "lockindex", "modifyindex", "namespace", "partition"];
 
 /// `PUT`: applies all operations of a JSON list or none.
 pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
     let setting = "It is set by limits.txn_max_req_len.";
     let body = cx.receive_body(cx.bounds.txn_len_max, setting).await?;
-    let ops = match parse(&body)? {
+    let parsed = parse(&body, &cx.ignored)?;
+    cx.guard_datacenter(None)?;
+    let ops = match parsed {
         ParsedTxn::Ops(ops) => ops,
         ParsedTxn::Rejected(errors) => {
             let body = json!({ "Results": null, "Errors": errors });
             return Ok(ApiReply::value(&body).with_status(StatusCode::CONFLICT));
         }
     };
+    let deletes_all = |op: &TxnOp| matches!(op, TxnOp::Kv(KvOp { verb: KvVerb::DeleteTree, key, .. }) if key.is_empty());
+    if ops.iter().any(deletes_all) {
+        cx.ignored.guard(TREE_SELECTION, &Value::Null)?;
+    }
     if ops.is_empty() {
         return Ok(ApiReply::value(&json!({ "Results": [], "Errors": null })));
     }
@@ -63,7 +51,7 @@ enum ParsedTxn {
     Rejected(Vec<Value>),
 }
 
-fn parse(body: &[u8]) -> Result<ParsedTxn, RequestError> {
+fn parse(body: &[u8], ignored: &IgnoredFields) -> Result<ParsedTxn, RequestError> {
     let failed = |why: String| RequestError::bad_request(format!("Failed to parse body: {why}"));
     // Like Go, ignores everything after the first value.
     let first = Deserializer::from_slice(body).into_iter::<Option<Vec<Value>>>().next();
@@ -77,33 +65,39 @@ fn parse(body: &[u8]) -> Result<ParsedTxn, RequestError> {
     let mut ops = Vec::with_capacity(list.len());
     let mut errors = Vec::new();
     for (at, entry) in list.iter().enumerate() {
-        match operation(entry) {
+        let of_operation = IgnoredFields::default();
+        match operation(entry, &of_operation) {
             Ok(op) => ops.extend(op),
             Err(DefinitionError::Malformed(error)) => return Err(failed(error.to_string())),
             Err(DefinitionError::Invalid(what)) => {
                 errors.push(json!({ "OpIndex": at, "What": what }))
             }
         }
+        ignored.extend(of_operation);
     }
     Ok(if errors.is_empty() { ParsedTxn::Ops(ops) } else { ParsedTxn::Rejected(errors) })
 }
 
 /// Parses an operation; `None` for an empty one.
-fn operation(entry: &Value) -> Result<Option<TxnOp>, DefinitionError> {
-    let mut fields = RecordFields::new(entry, RecordFormat::Agent)?;
+fn operation(entry: &Value, ignored: &IgnoredFields) -> Result<Option<TxnOp>, DefinitionError> {
+    let mut fields = RecordFields::new(entry, RecordFormat::Agent)?.reporting_to(ignored);
     if let Some(kv) = fields.object("kv")? {
-        fields.reject_mistakes(&[], &OPERATION_FIELDS)?;
-        return kv_operation(kv).map(Some);
+        fields.ignore_rest(&[]);
+        ignored.guard(OPERATION_KINDS, &Value::Null)?;
+        return kv_operation(kv, ignored).map(Some);
     }
-    if let Some(op) = definition::operation(entry)? {
+    if let Some(op) = definition::operation_with_warnings(entry, ignored)? {
         return Ok(Some(TxnOp::Catalog(Box::new(op))));
     }
     let unknown = |error| FieldError::new(format!("{error}: expected KV, Node, Service or Check"));
-    fields.finish(&["node", "service", "check"]).map_err(unknown)?;
+    fields.finish(OPERATION_KINDS).map_err(unknown)?;
     Ok(None)
 }
 
-fn kv_operation(mut fields: RecordFields<'_>) -> Result<TxnOp, DefinitionError> {
+fn kv_operation(
+    mut fields: RecordFields<'_>,
+    ignored: &IgnoredFields,
+) -> Result<TxnOp, DefinitionError> {
     let name = fields.text("verb")?;
     let key = fields.get::<String>("key")?;
     let value = wrapped_base64::decode(fields.get::<String>("value")?)
@@ -112,13 +106,23 @@ fn kv_operation(mut fields: RecordFields<'_>) -> Result<TxnOp, DefinitionError> 
     let flags = fields.get("flags")?;
     let session = fields.text("session");
     let index = fields.get("index");
-    // An unknown field may be meant as the missing one: without `Key`, `delete-tree` deletes all keys.
-    let sets_value = matches!(&*name, "set" | "cas" | "lock" | "unlock");
-    if key.is_empty() || (sets_value && value.is_empty()) {
-        fields.finish(&IGNORED_FIELDS)?;
-    } else {
-        fields.reject_mistakes(&[], &["datacenter", "dc"])?;
+    fields.ignore_rest(&[]);
+
+    match &*name {
+        // Any unknown field may be meant as the prefix, without which these select all keys.
+        "delete-tree" | "get-tree" if key.is_empty() => ignored.guard_all()?,
+        // The operation would erase the value of the key.
+        "set" | "cas" | "lock" | "unlock" if value.is_empty() => {
+            ignored.guard(&["value", "val", "data"], &Value::Null)?;
+        }
+        _ => {}
     }
+    if matches!(&*name, "cas" | "delete-cas" | "check-index") {
+        ignored.guard(&["index", "cas"], &json!(index.as_ref().ok()))?;
+    } else {
+        ignored.guard(&["cas"], &Value::Null)?;
+    }
+
     let lock = match &*name {
         "lock" => Some(LockVerb::Acquire),
         "unlock" => Some(LockVerb::Release),
@@ -152,6 +156,10 @@ mod tests {
 
     use super::*;
 
+    fn parse(body: &[u8]) -> Result<ParsedTxn, RequestError> {
+        super::parse(body, &IgnoredFields::default())
+    }
+
     fn ops(body: &str) -> Vec<TxnOp> {
         match parse(body.as_bytes()).unwrap() {
             ParsedTxn::Ops(ops) => ops,
@@ -184,16 +192,16 @@ mod tests {
     }
 
     #[test]
-    fn misspelled_and_misplaced_fields_are_rejected() {
+    fn fields_whose_loss_would_do_harm_are_rejected() {
         for body in [
             r#"[{"KV":{"Verb":"set","Key":"a","Vaule":"aGk="}}]"#,
             r#"[{"KV":{"Verb":"delete-tree","Prefix":"a/"}}]"#,
             r#"[{"KV":{"Verb":"set","Key":"a","Val":"aGk="}}]"#,
             r#"[{"KV":{"Verb":"cas","Key":"a"},"Index":7}]"#,
             r#"[{"KV":{"Verb":"get","Key":"a"},"Node":{"Verb":"get"}}]"#,
-            r#"[{"Node":{"Verb":"set","Node":{"Node":"n","NodeMeta":{"a":"b"}}}}]"#,
-            r#"[{"Service":{"Verb":"set","Node":"n","Service":{"Service":"s","Tag":["a"]}}}]"#,
-            r#"[{"Check":{"Verb":"set","Check":{"Node":"n","Name":"c"},"Status":"passing"}}]"#,
+            r#"[{"Node":{"Verb":"get","Node":{"Node":"n"}},"Check":{"Verb":"delete"}}]"#,
+            r#"[{"Service":{"Verb":"set","Node":"n","Service":{"Service":"s","Check":{"Name":"c"}}}}]"#,
+            r#"[{"Check":{"Verb":"set","Check":{"Node":"n","Name":"c"},"ServiceID":"s"}}]"#,
         ] {
             let error = parse(body.as_bytes()).unwrap_err();
             assert!(error.text.contains("unknown field"), "{body}: {}", error.text);

@@ -7,7 +7,7 @@ use api::{
     rpc::{Answer, UnionLookup, UnionPart, union::DATACENTERS_MAX},
 };
 use axum::http::{HeaderName, HeaderValue};
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 
 use super::{
     error::RequestError,
@@ -115,7 +115,7 @@ fn quote(text: &str) -> String {
 /// Formats the indexes for [`parse_index_vector`]. Sorted by name, because the order of `parts`
 /// depends on the current distances.
 fn index_vector(parts: &[UnionPart]) -> String {
-    let indexes = parts.iter().map(|part| (&part.dc, part.index)).collect_map();
+    let indexes: BTreeMap<_, _> = parts.iter().map(|part| (&part.dc, part.index)).collect();
     let pairs = indexes.iter().map(|(dc, index)| format!("{dc}:{index}"));
     pairs.collect::<Vec<_>>().join(",")
 }

@@ -1,103 +1,116 @@
-//! Rejects parameters whose loss would change what a request does.
+//! Finds the parameters of writes that have no effect.
 //!
-//! As in Consul, unknown parameters are ignored. But with `?aquire=`, a client would believe that it
-//! holds a lock, and `?dryrun` would start a real drain. So a write fails if it has an unknown
-//! parameter that resembles one of its own, or one that belongs into its path or its body.
+//! As in Consul, unknown parameters are ignored. But with `?aquire=`, a client would believe that it holds a lock, and
+//! `?dryrun` would start a real drain. So they count as [ignored fields](api::json_record::ignored): they get a warning,
+//! or fail the request. This module guards the parameters of a write, and its handler what the path and the body say.
 
-use api::json_record::spelling::{normalized, resembles};
+use api::json_record::{
+    ignored::{DATACENTER, Place},
+    spelling::{normalized, resembles},
+};
+use serde_json::Value;
 
-use super::{error::RequestError, query_params::QueryParams};
+use super::{context::RequestContext, error::RequestError};
 
-/// The parameters of all writes that servers answer.
-const COMMON: [&str; 2] = ["dc", "datacenter"];
+/// The parameters that name the datacenter of a write.
+const OF_DATACENTER: [&str; 2] = ["dc", "datacenter"];
 
-/// Further parameters of writes, by the beginning of their path.
-const BY_PATH: [(&str, &[&str]); 6] = [
-    ("/v1/config", &["cas"]),
-    ("/v1/event/", &["node", "service", "tag"]),
-    ("/v1/federation/", FEDERATION),
-    ("/v1/kv/", &["acquire", "cas", "flags", "recurse", "release"]),
-    ("/v1/operator/autopilot/", &["cas"]),
-    ("/v1/operator/keyring", &["local-only"]),
+/// The parameters that client libraries add to any request.
+const ROUTINE: [&str; 11] = [
+    "token",
+    "pretty",
+    "stale",
+    "max_stale",
+    "consistent",
+    "cached",
+    "index",
+    "wait",
+    "ns",
+    "import",
+    "_",
 ];
 
-const FEDERATION: &[&str] = &[
-    "check", "dry-run", "expires", "extend", "finding", "force", "now", "over", "override",
-    "pause", "practice", "resume", "services", "undo",
+/// The parameters of the writes whose paths have a prefix.
+struct WriteParams {
+    prefix: &'static str,
+    /// Names whose loss would remove a condition, or widen the request.
+    guarded: &'static [&'static str],
+    /// Parameters whose loss the client sees.
+    others: &'static [&'static str],
+    /// Names that are no parameters, although a client may expect them to narrow the request.
+    misplaced: &'static [&'static str],
+    /// Whether the writes have no further parameters. If they may, only misspellings of the listed ones are found.
+    is_complete: bool,
+}
+
+const NONE: WriteParams =
+    WriteParams { prefix: "", guarded: &[], others: &[], misplaced: &[], is_complete: true };
+
+const UNLISTED: WriteParams = WriteParams { is_complete: false, ..NONE };
+
+/// Its body can name the datacenter, so its handlers guard that.
+const CATALOG: &str = "/v1/catalog/";
+
+const BY_PATH: [WriteParams; 10] = [
+    WriteParams { prefix: CATALOG, ..NONE },
+    WriteParams { prefix: "/v1/config", guarded: &["cas"], ..UNLISTED },
+    WriteParams { prefix: "/v1/event/", guarded: &["node", "service", "tag"], ..UNLISTED },
+    WriteParams {
+        prefix: "/v1/federation/",
+        guarded: &[
+            "check", "dry-run", "expires", "extend", "finding", "over", "pause", "practice",
+            "resume", "services", "undo",
+        ],
+        others: &["force", "now", "override"],
+        ..UNLISTED
+    },
+    WriteParams {
+        prefix: "/v1/kv/",
+        guarded: &["acquire", "cas", "release"],
+        others: &["flags", "recurse"],
+        misplaced: &["dry-run"],
+        ..NONE
+    },
+    WriteParams { prefix: "/v1/operator/autopilot/", guarded: &["cas"], ..UNLISTED },
+    WriteParams { prefix: "/v1/operator/keyring", guarded: &["local-only"], ..UNLISTED },
+    WriteParams { prefix: "/v1/query", ..NONE },
+    WriteParams { prefix: "/v1/session/create", ..NONE },
+    WriteParams { prefix: "/v1/txn", misplaced: &["cas", "dry-run"], ..NONE },
 ];
 
-/// Normalized names that are not parameters of these writes, but would narrow or change them.
-const MISPLACED: [(&str, &[&str]); 4] = [
-    ("/v1/catalog/deregister", &["checkid", "service", "serviceid"]),
-    ("/v1/kv/", &["dryrun", "dry-run", "lock", "prefix", "session"]),
-    ("/v1/session/create", &["behavior", "lockdelay", "ttl"]),
-    ("/v1/txn", &["cas", "dryrun", "dry-run"]),
-];
-
-pub(super) fn check_spelling(path: &str, query: &QueryParams) -> Result<(), RequestError> {
+/// Adds the parameters without effect to the ignored fields of a write, and rejects the harmful ones.
+pub(super) fn check(cx: &RequestContext, path: &str) -> Result<(), RequestError> {
     if path.starts_with("/v1/agent/") {
         return Ok(());
     }
-    let known = COMMON.iter().chain(names_for(path, &BY_PATH));
-    for (written, _) in query.pairs() {
-        if known.clone().any(|name| *name == written) {
+    let params = BY_PATH.iter().find(|params| path.starts_with(params.prefix)).unwrap_or(&UNLISTED);
+    let known = OF_DATACENTER.iter().chain(params.guarded).chain(params.others).copied();
+    for (written, text) in cx.query.pairs() {
+        if known.clone().chain(ROUTINE).any(|name| name == written) {
             continue;
         }
         let name = normalized(written);
-        if names_for(path, &MISPLACED).contains(&name.as_str()) {
-            let text = format!("Unknown parameter {written:?}: it has no effect on this request");
-            return Err(RequestError::bad_request(text));
-        }
-        if let Some(meant) = known.clone().find(|known_name| resembles(&name, known_name)) {
-            let text = format!("Unknown parameter {written:?}: did you mean {meant:?}?");
-            return Err(RequestError::bad_request(text));
+        let is_misspelled = known.clone().any(|own| resembles(&name, own));
+        if params.is_complete || is_misspelled || DATACENTER.contains(&name.as_str()) {
+            cx.ignored.add(Place::Query, written, &value(text), known.clone());
         }
     }
-    Ok(())
+    if cx.ignored.is_empty() {
+        return Ok(());
+    }
+
+    cx.ignored.guard(params.misplaced, &Value::Null)?;
+    for name in params.guarded {
+        cx.ignored.guard(&[name], &cx.query.get(name).map_or(Value::Null, value))?;
+    }
+    if params.prefix == CATALOG { Ok(()) } else { cx.guard_datacenter(None) }
 }
 
-fn names_for(path: &str, table: &[(&str, &'static [&'static str])]) -> &'static [&'static str] {
-    table.iter().find(|(prefix, _)| path.starts_with(prefix)).map_or(&[], |(_, names)| names)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn error(target: &str) -> Option<String> {
-        let (path, query) = target.split_once('?').unwrap();
-        check_spelling(path, &QueryParams::parse(query)).err().map(|error| error.text.to_string())
-    }
-
-    #[test]
-    fn misspelled_parameter_is_rejected_with_the_right_one() {
-        for (target, meant) in [
-            ("/v1/kv/a?aquire=s", "acquire"),
-            ("/v1/kv/a?flags=1&CAS=0", "cas"),
-            ("/v1/session/create?DC=dc2", "dc"),
-            ("/v1/event/fire/a?tags=b", "tag"),
-            ("/v1/federation/drain/dc1?dry_run", "dry-run"),
-            ("/v1/federation/drain/dc1?service=web", "services"),
-        ] {
-            assert!(error(target).unwrap().ends_with(&format!("mean {meant:?}?")), "{target}");
-        }
-    }
-
-    #[test]
-    fn misplaced_parameter_is_rejected() {
-        for target in ["/v1/kv/?recurse&prefix=a/", "/v1/catalog/deregister?ServiceID=web"] {
-            assert!(error(target).unwrap().contains("has no effect"), "{target}");
-        }
-    }
-
-    #[test]
-    fn other_parameters_are_accepted() {
-        for target in [
-            "/v1/kv/a?cas=0&dc=dc2&token=t&pretty&ns=default&c=1&_=2",
-            "/v1/federation/drain/dc1?over=1m&override=a&reason=b&services=c",
-            "/v1/agent/check/pass/a?DC=dc2",
-        ] {
-            assert_eq!(error(target), None, "{target}");
-        }
+/// Returns the value of a parameter. One without a value is a switch that is on.
+fn value(text: &str) -> Value {
+    match text {
+        "" | "true" => true.into(),
+        "false" => false.into(),
+        text => text.into(),
     }
 }

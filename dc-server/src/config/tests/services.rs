@@ -104,3 +104,14 @@ fn invalid_definitions_are_rejected_with_file_and_name() {
                      check { name = "c" args = ["a"] interval = "1s" }"#;
     assert!(built(&["-dev"], &[("a.hcl", allowed)]).is_ok());
 }
+
+#[test]
+fn an_unknown_field_in_the_block_connect_is_only_a_warning() {
+    let text =
+        r#"service { name = "web" connect { sidecar_servce {} port = 1 check { ttl = "1m" } } }"#;
+    let warnings = built(&["-dev"], &[("a.hcl", text)]).unwrap().warnings.concat();
+    for name in ["sidecar_servce", "port", "check"] {
+        let expected = format!(r#"service "web": connect: field "{name}" is ignored"#);
+        assert!(warnings.contains(&expected), "{warnings}");
+    }
+}

@@ -4,27 +4,49 @@
 //! Records to write are validated as in a registration, except for the address of a node. Records
 //! to read or delete only need a name.
 
+use serde_json::Value;
+
 use super::{
-    DefinitionError,
+    CHECKS, DefinitionError, OPERATION_KINDS, SERVICE_OF_CHECK,
     registration::{check, check_node, check_service, node, service},
 };
 use crate::{
-    json_record::RecordFields,
+    json_record::{RecordFields, ignored::IgnoredFields},
     rpc::{CatalogOp, CatalogRecord, CatalogVerb},
 };
 
+type OperationReader = fn(RecordFields<'_>) -> Result<CatalogOp, DefinitionError>;
+
 /// Parses an operation; `None` if it is not about the catalog.
-pub(super) fn read(mut fields: RecordFields<'_>) -> Result<Option<CatalogOp>, DefinitionError> {
-    let op = if let Some(outer) = fields.object("node")? {
-        read_node(outer)?
-    } else if let Some(outer) = fields.object("service")? {
-        read_service(outer)?
-    } else if let Some(outer) = fields.object("check")? {
-        read_check(outer)?
-    } else {
-        return Ok(None);
-    };
-    fields.finish(&["kv"])?;
+pub(super) fn read(
+    mut fields: RecordFields<'_>,
+    ignored: &IgnoredFields,
+) -> Result<Option<CatalogOp>, DefinitionError> {
+    let (outer, read_operation): (_, OperationReader) =
+        if let Some(outer) = fields.object("node")? {
+            (outer, read_node)
+        } else if let Some(outer) = fields.object("service")? {
+            (outer, read_service)
+        } else if let Some(outer) = fields.object("check")? {
+            (outer, read_check)
+        } else {
+            return Ok(None);
+        };
+    fields.ignore_rest(&["kv"]);
+    ignored.guard(OPERATION_KINDS, &Value::Null)?;
+
+    let op = read_operation(outer)?;
+    if matches!(op.verb, CatalogVerb::Set | CatalogVerb::Cas) {
+        match &op.record {
+            CatalogRecord::Check(_, check) if check.service_id.is_empty() => {
+                ignored.guard(SERVICE_OF_CHECK, &Value::Null)?;
+            }
+            CatalogRecord::Check(..) => {}
+            CatalogRecord::Node(_) | CatalogRecord::Service(..) => {
+                ignored.guard(CHECKS, &Value::Null)?;
+            }
+        }
+    }
     Ok(Some(op))
 }
 

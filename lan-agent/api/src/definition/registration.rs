@@ -1,7 +1,7 @@
 //! Parses registrations that go directly to the catalog, without the agent of the node.
 //!
 //! Names, IDs and the address are required, with Consul's error messages. Unlike Consul, a registration
-//! ignores unknown fields unless they are mistakes, so that clients of later versions work. A
+//! [ignores](crate::json_record::ignored) unknown fields, so that clients of later versions work. A
 //! deregistration rejects all of them, because without its `ServiceID` it would remove the whole node.
 
 use std::net::IpAddr;

@@ -119,7 +119,7 @@ pub(super) fn read_parts<'a>(
     let mut connect: RecordFields<'_> = fields.get("connect")?;
     let connect_native = connect.get("native")?;
     let sidecar = connect.object("sidecarservice")?;
-    connect.reject_mistakes(&[], &["check", "checks", "port", "proxy", "upstreams"])?;
+    connect.ignore_rest(&[]);
     let ports = ports(fields)?;
     let service = CatalogService {
         id: if id.is_empty() { name.clone() } else { id },

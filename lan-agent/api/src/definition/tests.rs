@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::{CheckDefinition, DefinitionError, Probe, ServiceDefinition, Thresholds};
 use crate::catalog::{CatalogService, CheckStatus};
+use crate::json_record::ignored::IgnoredFields;
 
 fn service(value: Value) -> ServiceDefinition {
     super::service(&value).unwrap()
@@ -14,6 +15,10 @@ fn service(value: Value) -> ServiceDefinition {
 
 fn check(value: Value) -> CheckDefinition {
     super::check(&value).unwrap()
+}
+
+fn service_in_file(value: &Value) -> Result<ServiceDefinition, DefinitionError> {
+    super::service_in_file(value, &IgnoredFields::default())
 }
 
 #[test]
@@ -193,7 +198,7 @@ fn missing_weights_have_the_defaults_of_consul() {
     assert_eq!(api(json!({ "Warning": 5 })), (1, 5));
     assert_eq!(api(json!({})), (1, 1));
     let file = json!({ "name": "a", "weights": [{ "passing": 5 }] });
-    let weights = super::service_in_file(&file).unwrap().service.weights;
+    let weights = service_in_file(&file).unwrap().service.weights;
     assert_eq!((weights.passing, weights.warning), (5, 1));
 }
 
@@ -207,14 +212,14 @@ fn single_block_is_a_list_of_one() {
 fn durations_in_files_need_a_unit() {
     let value = json!({ "name": "a", "check": { "ttl": 30 } });
     assert_eq!(service(value.clone()).checks[0].probe, Probe::Ttl(Duration::from_nanos(30)));
-    let error = super::service_in_file(&value).unwrap_err().to_string();
+    let error = service_in_file(&value).unwrap_err().to_string();
     assert!(error.ends_with("ttl: 30 has no unit: use \"30s\" for seconds"), "{error}");
     assert!(super::check_in_file(&json!({ "name": "a", "ttl": 30 })).is_err());
 }
 
 #[test]
 fn port_in_a_file_can_be_a_whole_float() {
-    let port = |port: f64| super::service_in_file(&json!({ "name": "a", "port": port }));
+    let port = |port: f64| service_in_file(&json!({ "name": "a", "port": port }));
     assert_eq!(port(80.0).unwrap().service.port, 80);
     assert!(port(80.5).is_err() && port(65536.0).is_err() && port(-1.0).is_err());
 }
@@ -283,7 +288,7 @@ fn proxies_are_stored_with_the_field_names_of_consul() {
         "mesh_gateway": [{"mode": "local"}],
         "expose": [{"paths": [{"path": "/x"}]}],
     }]});
-    let in_file = super::service_in_file(&in_file).unwrap().service;
+    let in_file = service_in_file(&in_file).unwrap().service;
     assert_eq!(in_file.proxy.value(""), Some(&expected));
     let again = json!({ "Name": "p", "Port": 1, "Kind": "connect-proxy", "Proxy": expected });
     assert_eq!(service(again).service, in_file);

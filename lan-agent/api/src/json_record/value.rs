@@ -3,10 +3,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde_json::{Map, Value};
-use topology::{boolean, collect::CollectTree, duration};
+use topology::{boolean, duration};
 
 use super::{
     FieldError, RecordFields, RecordFormat,
+    ignored::IgnoredFields,
     limits::{RECORDS_MAX, check_count, check_len},
 };
 use crate::catalog::Text;
@@ -19,6 +20,7 @@ const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 pub struct JsonField<'a> {
     pub json: &'a Value,
     pub(super) format: RecordFormat,
+    pub(super) ignored: Option<&'a IgnoredFields>,
 }
 
 /// A type that fields can have.
@@ -137,7 +139,7 @@ impl<'a> JsonField<'a> {
             },
             Value::Object(fields) => {
                 let fields = fields.iter().map(|(name, json)| (name.clone(), inner(json)));
-                fields.collect_map().into_iter().collect()
+                fields.collect::<BTreeMap<_, _>>().into_iter().collect()
             }
             other => other.clone(),
         }
@@ -242,7 +244,7 @@ impl<'a> FromJson<'a> for RecordFields<'a> {
         match (value.json, value.json.as_array().map(Vec::as_slice)) {
             (Value::Null, _) => Ok(Self { format: value.format, ..Self::default() }),
             (Value::Object(object), _) | (_, Some([Value::Object(object)])) => {
-                Ok(Self::of_object(object, value.format))
+                Ok(Self { ignored: value.ignored, ..Self::of_object(object, value.format) })
             }
             _ => Err(value.mismatch("an object")),
         }

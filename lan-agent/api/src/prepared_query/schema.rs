@@ -4,21 +4,41 @@ use serde::de::Error as _;
 use serde_json::{Map, Value, json};
 
 use super::{QueryFields, QueryTargetFields};
-use crate::json_record::spelling::{check_unknown, normalized};
+use crate::json_record::{
+    ignored::{IgnoredFields, Place},
+    spelling::normalized,
+};
 
-/// Names that a definition does not have, but that would change its answer: parameters of lookups, and
-/// features of Consul that are not supported.
-const WITHOUT_EFFECT: [&str; 6] =
-    ["dc", "filter", "meta", "passing", "passingonly", "samenessgroup"];
+/// The settings without which a query would select more instances, fail over differently, or outlive its session: the
+/// names that a client may mean them by, and their place in a definition. `None` stands for a feature that queries lack.
+const GUARDED: [(&[&str], Option<&str>); 11] = [
+    (&["failover"], Some("/Service/Failover")),
+    (&["nearestn"], Some("/Service/Failover/NearestN")),
+    (&["datacenters"], Some("/Service/Failover/Datacenters")),
+    (&["targets"], Some("/Service/Failover/Targets")),
+    (&["onlypassing", "passing", "passingonly"], Some("/Service/OnlyPassing")),
+    (&["tags", "tag"], Some("/Service/Tags")),
+    (&["nodemeta"], Some("/Service/NodeMeta")),
+    (&["servicemeta", "meta"], Some("/Service/ServiceMeta")),
+    (&["connect"], Some("/Service/Connect")),
+    (&["session"], Some("/Session")),
+    (&["filter", "samenessgroup"], None),
+];
 
-/// Parses a definition. `null` values are ignored, and so are unknown fields that are not mistakes.
-pub(super) fn parse(text: &str) -> Result<QueryFields, serde_json::Error> {
-    let value: Value = serde_json::from_str(text)?;
-    let example = example();
-    let names = field_names(&example);
-    let misplaced: Vec<&str> = names.iter().map(String::as_str).chain(WITHOUT_EFFECT).collect();
-    let named = normalize("a prepared query", value, &example, &misplaced);
-    serde_json::from_value(named.map_err(serde_json::Error::custom)?)
+/// Parses a definition. `null` values are left out, and unknown fields are added to `ignored`.
+pub(super) fn parse(text: &str, ignored: &IgnoredFields) -> Result<QueryFields, serde_json::Error> {
+    let mut value: Value = serde_json::from_str(text)?;
+    // Beside the name of the query, `Meta` is an annotation. Within `Service`, it is meant to select instances.
+    let annotation = value.as_object_mut().and_then(|fields| fields.shift_remove("Meta"));
+    let named = normalize("a prepared query", value, &example(), ignored)
+        .map_err(serde_json::Error::custom)?;
+
+    for (names, place) in GUARDED {
+        let effective = place.and_then(|pointer| named.pointer(pointer)).unwrap_or(&Value::Null);
+        ignored.guard(names, effective).map_err(serde_json::Error::custom)?;
+    }
+    ignored.add(Place::Body, "Meta", &annotation.unwrap_or_default(), []);
+    serde_json::from_value(named)
 }
 
 /// Returns a definition that contains all field names.
@@ -32,25 +52,13 @@ fn example() -> Value {
     example
 }
 
-/// Returns the normalized names at all levels.
-fn field_names(value: &Value) -> Vec<String> {
-    match value {
-        Value::Object(fields) => {
-            let own = fields.keys().map(|name| normalized(name));
-            own.chain(fields.values().flat_map(field_names)).collect()
-        }
-        Value::Array(items) => items.iter().flat_map(field_names).collect(),
-        _ => Vec::new(),
-    }
-}
-
 /// Corrects the spelling of the field names. Arrays in place of objects are rejected; serde would read
 /// them by position.
 fn normalize(
     what: &str,
     value: Value,
     example: &Value,
-    misplaced: &[&str],
+    ignored: &IgnoredFields,
 ) -> Result<Value, String> {
     match (example, value) {
         (Value::Object(known), Value::Object(object)) => {
@@ -60,11 +68,10 @@ fn normalize(
                 let name = normalized(&written);
                 match own.iter().zip(known).find(|(own_name, _)| **own_name == name) {
                     Some((_, (field, example))) => {
-                        found.insert(field.clone(), normalize(field, value, example, misplaced)?);
+                        found.insert(field.clone(), normalize(field, value, example, ignored)?);
                     }
                     None => {
-                        check_unknown(&written, &value, own.iter().map(String::as_str), misplaced)
-                            .map_err(|error| error.to_string())?;
+                        ignored.add(Place::Body, &written, &value, known.keys().map(String::as_str))
                     }
                 }
             }
@@ -72,7 +79,7 @@ fn normalize(
         }
         (Value::Object(_), _) => Err(format!("{what} is an object")),
         (Value::Array(known), Value::Array(items)) => {
-            items.into_iter().map(|item| normalize(what, item, &known[0], misplaced)).collect()
+            items.into_iter().map(|item| normalize(what, item, &known[0], ignored)).collect()
         }
         (Value::Array(_), _) => Err(format!("{what} is a list of objects")),
         (_, value) => Ok(value),

@@ -104,7 +104,7 @@ fn field_names_ignore_case_and_unknown_fields_are_ignored() {
 }
 
 #[test]
-fn misspelled_and_misplaced_fields_are_rejected() {
+fn a_lost_selection_or_failover_rule_is_rejected() {
     for (query, field) in [
         (json!({ "Service": { "Service": "web" }, "Failover": { "NearestN": 3 } }), "Failover"),
         (json!({ "Service": { "Service": "db", "Tag": "primary" } }), "Tag"),
@@ -117,6 +117,14 @@ fn misspelled_and_misplaced_fields_are_rejected() {
         };
         assert!(text.contains(&format!("unknown field {field:?}")), "{text}");
     }
+}
+
+#[test]
+fn a_misplaced_field_may_repeat_the_definition() {
+    let failover = json!({ "NearestN": 3 });
+    let service = json!({ "Service": "web", "Failover": failover, "Tags": ["a"], "Tag": "a" });
+    let query = json!({ "Name": "a", "Service": service, "Failover": failover });
+    assert_eq!(PreparedQueryDefinition::parse(&query.to_string(), true).unwrap().spec().nearest, 3);
 }
 
 #[test]

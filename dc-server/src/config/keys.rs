@@ -95,15 +95,24 @@ pub struct ConfigKey {
     /// Flag of `causeway agent` that sets the key, and its description.
     flag: Option<(&'static str, &'static str)>,
     /// Whether the value can contain templates, such as `{{ GetInterfaceIP "eth0" }}`.
-    pub has_templates: bool,
+    pub templates: Templates,
     pub effect: ChangeEffect,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Templates {
+    None,
+    /// A template that yields no address is an error. It is evaluated when the settings are merged.
+    Required,
+    /// The agent works without the address. The code that reads the key evaluates the template, and only warns.
+    Optional,
 }
 
 impl ConfigKey {
     const fn new(path: &'static str, kind: ValueKind, support: KeySupport) -> Self {
         let default = DefaultValue::Empty;
         let effect = ChangeEffect::AfterRestart;
-        Self { path, kind, support, default, flag: None, has_templates: false, effect }
+        Self { path, kind, support, default, flag: None, templates: Templates::None, effect }
     }
 
     pub(super) const fn default_true(self) -> Self {
@@ -128,7 +137,11 @@ impl ConfigKey {
     }
 
     pub(super) const fn templates(self) -> Self {
-        Self { has_templates: true, ..self }
+        Self { templates: Templates::Required, ..self }
+    }
+
+    pub(super) const fn optional_templates(self) -> Self {
+        Self { templates: Templates::Optional, ..self }
     }
 
     /// Changes take effect when the configuration is reloaded. `node::reload` passes them to components that have

@@ -6,12 +6,12 @@
 use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
 use serde_json::{Value, json};
-use topology::{collect::CollectTree, duration};
+use topology::duration;
 
 use super::{
     error::ConfigError,
     host::HostAddress,
-    keys::{ChangeEffect, ConfigKey, KeySupport, ValueKind},
+    keys::{ChangeEffect, ConfigKey, KeySupport, Templates, ValueKind},
     sockaddr,
 };
 use crate::auto_join::JoinSource;
@@ -81,7 +81,9 @@ impl MergedSettings {
     /// Evaluates the templates in addresses.
     pub(super) fn evaluate_templates(&mut self, host: &[HostAddress]) -> Vec<ConfigError> {
         let mut errors = Vec::new();
-        for setting in self.by_path.values_mut().filter(|setting| setting.key.has_templates) {
+        for setting in
+            self.by_path.values_mut().filter(|setting| setting.key.templates == Templates::Required)
+        {
             if let Err((found, reason)) = evaluate(&mut setting.value, host) {
                 errors.push(ConfigError::BadValue {
                     location: setting.location.clone(),
@@ -124,7 +126,7 @@ impl MergedSettings {
     /// Returns the keys that have an effect and whose values differ, in alphabetical order.
     pub(super) fn changed_keys(&self, other: &Self) -> Vec<&'static ConfigKey> {
         let value = |settings: &Self, key: &ConfigKey| Some(settings.get(key.path)?.value.clone());
-        let all = self.by_path.iter().chain(&other.by_path).collect_map();
+        let all: BTreeMap<_, _> = self.by_path.iter().chain(&other.by_path).collect();
         let keys = all.into_values().map(|setting| setting.key);
         let effective = keys.filter(|key| !matches!(key.support, KeySupport::Ignored(_)));
         effective.filter(|key| value(self, key) != value(other, key)).collect()

@@ -21,6 +21,7 @@ use crate::config::{
         ValueKind::{Block, Port, Text, TextList, Time},
         ignored, used,
     },
+    sockaddr,
 };
 
 pub(super) const SERVER_PORT: u16 = 8300;
@@ -46,10 +47,10 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
         "advertise-wan=address",
         "Address that other datacenters use to reach this node. The default is -advertise.",
     ),
-    used("advertise_addr_ipv4", Text).templates(),
-    used("advertise_addr_ipv6", Text).templates(),
-    used("advertise_addr_wan_ipv4", Text).templates(),
-    used("advertise_addr_wan_ipv6", Text).templates(),
+    used("advertise_addr_ipv4", Text).optional_templates(),
+    used("advertise_addr_ipv6", Text).optional_templates(),
+    used("advertise_addr_wan_ipv4", Text).optional_templates(),
+    used("advertise_addr_wan_ipv6", Text).optional_templates(),
     ignored("advertise_reconnect_timeout", Time, NOT_IMPLEMENTED),
     used("serf_lan", Text)
         .templates()
@@ -318,15 +319,22 @@ impl<'a> ConfigBuilder<'a> {
         tagged
     }
 
-    /// An invalid value is only a warning, because released versions start with it.
+    /// An invalid value is only a warning, because one file may serve machines with and without such an address.
     fn family_address(&mut self, path: &str, is_ipv4: bool) -> Option<IpAddr> {
         let text = self.text(path)?;
-        let address = parse_ip(text).filter(|ip| ip.is_ipv4() == is_ipv4 && !ip.is_unspecified());
+        let evaluated = sockaddr::evaluate(text, &self.host.addresses);
+        let address = evaluated.as_deref().ok().and_then(parse_ip);
+        let address = address.filter(|ip| ip.is_ipv4() == is_ipv4 && !ip.is_unspecified());
         if address.is_none() {
             let family = if is_ipv4 { "IPv4" } else { "IPv6" };
-            self.warnings.push(format!(
-                "{path} is ignored: replace {text:?} by an {family} address of this node"
-            ));
+            let reason = match evaluated {
+                Ok(result) if result.trim().is_empty() => {
+                    format!("no interface of this machine matches {text:?}")
+                }
+                Ok(_) => format!("replace {text:?} by an {family} address of this node"),
+                Err(reason) => format!("{text:?} yields no address: {reason}"),
+            };
+            self.warnings.push(format!("{path} is ignored: {reason}"));
         }
         address
     }

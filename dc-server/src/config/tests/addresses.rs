@@ -107,3 +107,21 @@ fn multiple_private_addresses_warn_and_none_fails() {
     let error = build(&request(&["-data-dir=/d"]), &[], &none).unwrap_err();
     assert!(error.to_string().starts_with("No private IPv4 address found"), "{error}");
 }
+
+#[test]
+fn an_optional_address_whose_template_yields_none_is_only_a_warning() {
+    for (template, reason) in [
+        ("{{ GetAllInterfaces | include `name` `absent0` | attr `address` }}", "no interface"),
+        ("{{ GetNothing }}", "unknown function"),
+    ] {
+        let text = format!("advertise_addr_ipv6 = {template:?}");
+        let loaded = built(&["-dev"], &[("a.hcl", &text)]).unwrap();
+        assert!(!loaded.agent.addresses.tagged.contains_key("lan_ipv6"));
+        let warnings = loaded.warnings.concat();
+        assert!(warnings.contains("advertise_addr_ipv6 is ignored"), "{warnings}");
+        assert!(warnings.contains(reason), "{warnings}");
+    }
+    let text = "advertise_addr_wan_ipv4 = \"{{ GetPrivateIP }}\"";
+    let loaded = built(&["-dev"], &[("a.hcl", text)]).unwrap();
+    assert!(!loaded.agent.addresses.tagged["wan_ipv4"].is_loopback());
+}

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use dc_server::config::keys::{self, ChangeEffect, ConfigKey, DefaultValue, KeySupport, ValueKind};
+use dc_server::config::keys::{
+    self, ChangeEffect, ConfigKey, DefaultValue, KeySupport, Templates, ValueKind,
+};
 
 use super::{cells, check_generated, code, header, read, row};
 
@@ -62,7 +64,11 @@ fn describe(key: &ConfigKey, meaning: &str) -> String {
         ValueKind::TextMap => "map",
         ValueKind::Block | ValueKind::Raw => "see meaning",
     };
-    let kind = if key.has_templates { format!("{kind}, templates") } else { kind.to_owned() };
+    let kind = if key.templates != Templates::None {
+        format!("{kind}, templates")
+    } else {
+        kind.to_owned()
+    };
     let default = match key.default {
         DefaultValue::Empty => String::new(),
         DefaultValue::True => "true".to_owned(),

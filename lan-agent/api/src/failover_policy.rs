@@ -15,6 +15,10 @@ pub const HOLD_DOWN: Duration = Duration::from_secs(30);
 /// when a service gets its first policy, or loses its last one.
 pub const FAILOVER_INDEX_MIN: u64 = 1 << 40;
 
+/// The highest index of an answer with failover. Clients send an index back as they print it, and Lua prints numbers
+/// of more than 14 digits with an exponent.
+pub const FAILOVER_INDEX_MAX: u64 = 99_999_999_999_999;
+
 topology::named_enum! {
     /// When lookups return to a target that has enough healthy instances again.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]

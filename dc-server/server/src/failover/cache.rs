@@ -12,7 +12,7 @@ use std::{
 use answers::forecast::Reason;
 use api::{
     catalog::{CatalogLookup, LookupSubject},
-    failover_policy::FAILOVER_INDEX_MIN,
+    failover_policy::{FAILOVER_INDEX_MAX, FAILOVER_INDEX_MIN},
     rpc::RpcError,
 };
 use host::cache_table::{CacheEntry, CacheTable};
@@ -265,7 +265,9 @@ impl Decisions {
             caller: view.home().clone(),
             decision,
             index,
+            // Indexes of one lineage only grow.
             lineage: before
+                .filter(|it| it.index <= index)
                 .map_or_else(|| self.next_lineage.fetch_add(1, Relaxed), |it| it.lineage),
             rules,
             versions,
@@ -283,10 +285,15 @@ impl Decisions {
 /// ```text
 /// FAILOVER_INDEX_MIN + (sum, or one more than before) * 65,536 + fingerprint
 /// ```
+///
+/// Above [`FAILOVER_INDEX_MAX`], after 1.5 billion writes, the count begins again. A blocking query takes a lower index
+/// for a change, too.
 fn next_index(sum: u64, fingerprint: u64, previous: Option<u64>) -> u64 {
-    let lowest = (FAILOVER_INDEX_MIN >> FINGERPRINT_BITS) + sum;
-    let count = lowest.max(previous.map_or(0, |index| (index >> FINGERPRINT_BITS) + 1));
-    count << FINGERPRINT_BITS | fingerprint
+    const FIRST: u64 = FAILOVER_INDEX_MIN >> FINGERPRINT_BITS;
+    const COUNTS: u64 = (FAILOVER_INDEX_MAX >> FINGERPRINT_BITS) - FIRST;
+    let after_previous = previous.map_or(0, |index| (index >> FINGERPRINT_BITS) + 1 - FIRST);
+    let count = (sum % COUNTS).max(after_previous) % COUNTS;
+    (FIRST + count) << FINGERPRINT_BITS | fingerprint
 }
 
 /// Returns a hash of the targets that answer, their shares, whether checks are ignored, and for a
@@ -345,6 +352,21 @@ mod tests {
         let first = entry_in(&decisions, &healthy, None);
         assert_eq!(entry_in(&decisions, &lost, Some(&first)).lineage, first.lineage);
         assert_ne!(entry_in(&decisions, &lost, None).lineage, first.lineage);
+    }
+
+    #[test]
+    fn an_index_has_no_more_digits_than_lua_prints_and_still_changes() {
+        let fingerprint = (1 << FINGERPRINT_BITS) - 1;
+        let last_count = (FAILOVER_INDEX_MAX - FAILOVER_INDEX_MIN) >> FINGERPRINT_BITS;
+        for first_sum in [last_count - 5, 1 << 45] {
+            let mut previous = None;
+            for sum in first_sum..first_sum + 10 {
+                let index = next_index(sum, fingerprint, previous);
+                assert!(index >= FAILOVER_INDEX_MIN && index.to_string().len() <= 14, "{index}");
+                assert_ne!(Some(index), previous);
+                previous = Some(index);
+            }
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::{
     catalog::{AnswerFormat, CatalogLookup, LookupSubject, Selection, Text},
+    failover_policy::FAILOVER_INDEX_MAX,
     filter,
     rpc::{Answer, AnswerMeta, AnswerOutcome, Blocking, RpcError},
 };
@@ -34,9 +35,6 @@ use crate::{
 /// Pause before a blocking query calculates its answer again, so that a burst of changes costs one
 /// calculation.
 const CHANGE_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The highest index of an answer. Clients in JavaScript cannot represent larger integers exactly.
-const INDEX_MAX: u64 = (1 << 53) - 1;
 
 /// Upper estimate of what a node adds to an answer, in bytes. The estimated size of an answer
 /// decides whether it is encoded on a separate thread.
@@ -171,12 +169,16 @@ impl Failover {
         let encode = move || {
             let served = catalog.body(&request)?;
             let body = merge::lists(AnswerFormat::Json, served.parts)?;
-            let index = hash(body.iter().copied()) % INDEX_MAX + 1;
+            let index = index_of(&body);
             let meta = AnswerMeta { index, filtered: served.is_filtered, ..meta };
             Ok(Answer { outcome: AnswerOutcome::Found, meta, body })
         };
         self.local.queries.run(&client, len, encode).await
     }
+}
+
+fn index_of(body: &[u8]) -> u64 {
+    hash(body.iter().copied()) % FAILOVER_INDEX_MAX + 1
 }
 
 fn visible_catalog(
@@ -186,4 +188,16 @@ fn visible_catalog(
 ) -> Result<VisibleCatalog, RpcError> {
     let state = view.datacenter(dc).and_then(|it| it.state.clone()).ok_or_else(|| no_mirror(dc))?;
     Ok(VisibleCatalog { dc: dc.clone(), state, authorizer: access.in_datacenter(dc)? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_index_has_no_more_digits_than_lua_prints() {
+        for number in 0..1000_u32 {
+            assert!(index_of(&number.to_le_bytes()).to_string().len() <= 14);
+        }
+    }
 }

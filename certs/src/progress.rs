@@ -25,7 +25,7 @@ const STEP_LEN: usize = 8 << 10;
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most that a deadline is extended: enough for the longest reply at 2.5 Mbit/s.
-pub(crate) const EXTENSION_MAX: Duration = Duration::from_secs(15 * 60);
+pub const EXTENSION_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// How long before its deadline a caller begins to get reports. Earlier ones would change nothing.
 const REPORT_LEAD: Duration = Duration::from_secs(3);
@@ -56,6 +56,15 @@ pub async fn timeout_at<F: Future + Unpin>(
     work: F,
 ) -> Result<F::Output, Elapsed> {
     Progress::current().timeout_at(deadline, work).await
+}
+
+/// Like [`timeout_at`], but ends at most `extension_max` after the deadline.
+pub async fn timeout_within<F: Future + Unpin>(
+    deadline: Instant,
+    extension_max: Duration,
+    work: F,
+) -> Result<F::Output, Elapsed> {
+    Progress::current().timeout_within(deadline, extension_max, work).await
 }
 
 /// Tells whether a transfer has advanced when its length has grown from `before` to `after`.
@@ -108,16 +117,26 @@ impl Progress {
     }
 
     /// Waits for `work` until the deadline, and beyond it while this progress advances.
-    pub async fn timeout_at<F: Future + Unpin>(
+    pub fn timeout_at<F: Future + Unpin>(
         &self,
         deadline: Instant,
+        work: F,
+    ) -> impl Future<Output = Result<F::Output, Elapsed>> {
+        self.timeout_within(deadline, EXTENSION_MAX, work)
+    }
+
+    async fn timeout_within<F: Future + Unpin>(
+        &self,
+        deadline: Instant,
+        extension_max: Duration,
         mut work: F,
     ) -> Result<F::Output, Elapsed> {
+        let end = deadline + extension_max;
         let mut until = deadline;
         loop {
             let result = time::timeout_at(until, self.scope(&mut work)).await;
-            match self.stalls_at().filter(|at| *at <= deadline + EXTENSION_MAX) {
-                Some(stalls_at) if result.is_err() => until = stalls_at,
+            match self.stalls_at() {
+                Some(stalls_at) if result.is_err() && until < end => until = stalls_at.min(end),
                 _ => return result,
             }
         }
@@ -163,5 +182,20 @@ mod tests {
         assert_eq!(time_out(0).await, 2 * SECOND);
         assert_eq!(time_out(60).await, 60 * SECOND + STALL_TIMEOUT);
         assert!(time_out(u64::MAX).await <= 2 * SECOND + EXTENSION_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_can_limit_the_extension() {
+        for extension_max in [Duration::ZERO, 7 * SECOND] {
+            let began = Instant::now();
+            let transfer = pin!(async {
+                loop {
+                    Progress::current().record();
+                    time::sleep(SECOND).await;
+                }
+            });
+            timeout_within(began + 2 * SECOND, extension_max, transfer).await.unwrap_err();
+            assert_eq!(began.elapsed(), 2 * SECOND + extension_max);
+        }
     }
 }

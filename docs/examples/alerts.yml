@@ -13,7 +13,7 @@ groups:
           summary: "{{ $labels.dc }} is lost: {{ $value }} servers of other datacenters cannot reach it"
 
       - alert: CausewayDatacenterDegraded
-        expr: max by (dc, health) (causeway_wan_health{health=~"partial|lossy|slow|lagging|one-way|leaderless|rejecting"}) == 1
+        expr: max by (dc, health) (causeway_wan_health{health!~"healthy|unseen|lost|left"}) == 1
         for: 2m
         labels: { severity: warning }
         annotations:

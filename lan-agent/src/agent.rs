@@ -88,6 +88,8 @@ pub struct Config {
     pub build_date: Option<&'static str>,
     /// Timeout of a request that does not block.
     pub request_timeout: Duration,
+    /// How long after its timeout a request may continue, while a long transfer advances.
+    pub transfer_timeout: Duration,
     /// How long a leaving agent keeps answering, so that its clients can switch to another one
     /// (`leave_drain_time`).
     pub drain_time: Duration,
@@ -190,7 +192,7 @@ impl Agent {
         async move {
             tokio::select! {
                 biased;
-                answer = certs::progress::timeout_at(deadline, answer) => match answer {
+                answer = certs::progress::timeout_within(deadline, self.config.transfer_timeout, answer) => match answer {
                     Ok(answer) => self.large_bodies.add(answer?),
                     Err(_) => Err(RpcError::Deadline("no server answered in time".to_owned())),
                 },

@@ -8,8 +8,11 @@ use topology::{Datacenter, MemberStatus, PoolMember, series};
 use crate::{
     error::ForwardError,
     forward::{Forwarded, relay::RelayReply},
-    health::{DatacenterHealth, REJECTING},
-    routing::table::RoutingTable,
+    health::{DatacenterHealth, Degradation, REJECTING},
+    routing::{
+        ranking::ServerReachability,
+        table::{RemoteServer, RoutingTable},
+    },
 };
 
 /// The number of members by status.
@@ -56,7 +59,7 @@ series! {
         members_alive: Gauge = "causeway.wan.members_alive",
         /// Failed members of the WAN pool.
         members_failed: Gauge = "causeway.wan.members_failed",
-        /// 1 for the current health of a datacenter, 0 for the others.
+        /// 1 for the current health of a datacenter, 0 for the others. A `slow` one with a server down is also `partial`.
         health: Gauge by dc, health = "causeway.wan.health",
         /// Requests in progress to a datacenter.
         in_progress: Gauge by dc = "causeway.wan.in_progress" formerly "causeway.wan.under_way",
@@ -105,7 +108,7 @@ impl FederationMetrics {
     /// Resets the metrics of datacenters that are no longer known.
     pub(crate) fn clear_removed(&self, before: &RoutingTable, now: &RoutingTable) {
         for dc in before.remotes.keys().filter(|dc| !now.remotes.contains_key(*dc)) {
-            self.set_health(dc, None);
+            self.set_health(dc, &[]);
             self.in_progress.with([dc.as_str()]).set(0.0);
             self.breaker_open.with([dc.as_str()]).set(0.0);
         }
@@ -118,9 +121,14 @@ impl FederationMetrics {
         rejections: &BTreeMap<Datacenter, String>,
     ) {
         for (dc, remote) in &table.remotes {
+            let is_down = |server: &RemoteServer| server.reachability() == ServerReachability::Down;
+            let has_server_down = remote.servers.iter().any(is_down);
             let health = remote.verdict.health;
-            let is_rejecting = health.accepts_requests() && rejections.contains_key(dc);
-            self.set_health(dc, Some(if is_rejecting { REJECTING } else { health.as_str() }));
+            if health.accepts_requests() && rejections.contains_key(dc) {
+                self.set_health(dc, &[REJECTING]);
+            } else {
+                self.set_health(dc, &labels(health, has_server_down));
+            }
             let limiters = &remote.limiters;
             self.in_progress.with([dc.as_str()]).set(limiters.under_way() as f64);
             let is_open = f64::from(u8::from(limiters.direct.is_open()));
@@ -129,12 +137,35 @@ impl FederationMetrics {
         }
     }
 
-    fn set_health(&self, dc: &Datacenter, current: Option<&str>) {
+    fn set_health(&self, dc: &Datacenter, current: &[&str]) {
         for health in
             DatacenterHealth::ALL.map(DatacenterHealth::as_str).into_iter().chain([REJECTING])
         {
-            let value = f64::from(u8::from(current == Some(health)));
+            let value = f64::from(u8::from(current.contains(&health)));
             self.health.with([dc.as_str(), health]).set(value);
         }
+    }
+}
+
+/// Returns the values of the label `health` that are 1. Alert rules that were written for version 0.3 do not know `slow`,
+/// so it must not hide a failure that they report.
+fn labels(health: DatacenterHealth, has_server_down: bool) -> Vec<&'static str> {
+    let mut labels = vec![health.as_str()];
+    if health == DatacenterHealth::Degraded(Degradation::Slow) && has_server_down {
+        labels.push(DatacenterHealth::Degraded(Degradation::Partial).as_str());
+    }
+    labels
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_line_does_not_hide_a_server_that_is_down() {
+        let slow = DatacenterHealth::Degraded(Degradation::Slow);
+        assert_eq!(labels(slow, false), ["slow"]);
+        assert_eq!(labels(slow, true), ["slow", "partial"]);
+        assert_eq!(labels(DatacenterHealth::Lost, true), ["lost"]);
     }
 }

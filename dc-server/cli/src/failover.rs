@@ -1,12 +1,13 @@
 //! `failover`: shows the effect of a datacenter loss on service lookups, and lets lookups return.
 
 mod error_rates;
+pub(super) mod status;
 
 use std::io::Write;
 
 use answers::forecast::{
-    AnsweringInstances, Answers, CallerReport, FailoverReport, LookupOutcome, Reason,
-    ServiceReport, UnreachableDatacenter, lookup_name,
+    AnsweringInstances, Answers, CallerReport, FailoverReport, LookupOutcome, ServiceReport,
+    UnreachableDatacenter, lookup_name,
 };
 use host::log::escape::escape;
 use serde_json::Value;
@@ -14,8 +15,8 @@ use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
-    response::{ReadResponse, list},
-    table::{EMPTY_CELL, columns, known, row},
+    response::ReadResponse,
+    table::{EMPTY_CELL, columns, row},
     usage_error,
 };
 use crate::api_client::ApiClient;
@@ -97,129 +98,6 @@ fn permit_everywhere(call: &mut Invocation<'_>, service: Option<String>) -> anyh
         }
     }
     Ok(())
-}
-
-pub(super) const STATUS: CliCommand = CliCommand {
-    name: "failover status",
-    about: "List the services that have moved",
-    help: "Lists for all datacenters the services whose lookups have moved, wait for their\n\
-           return or find no instance, with the shares and the reason. Also lists the paths\n\
-           that fail, and the highest error rates that proxies report.\n\n    \
-           $ % failover status\n    \
-           $ % failover status -errors -service=web",
-    flags: flags! {
-        "service=name" => "Show only this service.",
-        "errors" => "Show all reported requests, errors and latencies, and nothing else.",
-        FORMAT,
-    },
-    ..CliCommand::for_agent(status)
-};
-
-/// The reasons of lookups that have moved, for servers that name no ceilings.
-const MOVED: [(Reason, &str); 5] = [
-    (Reason::Unreachable, "a datacenter or its mesh gateways cannot be reached"),
-    (Reason::TooFewHealthy, "too few healthy instances"),
-    (Reason::Waiting, "not moved back yet"),
-    (Reason::Drained, "a datacenter is drained"),
-    (Reason::ChecksIgnored, "health checks are ignored (failover.max_failing)"),
-];
-
-fn status(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let mut client = call.client()?;
-    if call.args.is_set("errors") {
-        return error_rates::print_all(call, &mut client);
-    }
-    // Servers without a leader answer lookups, too.
-    let (report, json) = fetch_report(call, &mut client, &[("stale", "")])?;
-    let mut rows = vec![row(["Service", "Callers", "Answered by", "Moved", "Reason"])];
-    let mut moved = Vec::new();
-    for (service, json) in report.services.iter().zip(list(&json, "Services")) {
-        let name = &*service.service;
-        if service.all_lookups().next().is_none() {
-            let reason = "unavailable: only runs in lost datacenters";
-            rows.push(row([name, EMPTY_CELL, EMPTY_CELL, EMPTY_CELL, reason]));
-        }
-        let as_sent = list(json, "Callers").iter().chain(list(json, "Lookups"));
-        for (caller, json) in service.all_lookups().zip(as_sent) {
-            if let Some(row) = moved_row(name, caller) {
-                rows.push(row);
-                let mut entry = json.clone();
-                entry["Service"] = name.into();
-                moved.push(entry);
-            }
-        }
-    }
-    if call.wants_json()? {
-        call.print_json(&moved.into())?;
-    } else if rows.len() == 1 {
-        call.print("No service has moved")?;
-    } else {
-        call.print(columns(&rows))?;
-    }
-    for dc in &report.lost {
-        writeln!(call.io.err, "{dc} is lost, so its callers are not listed")?;
-    }
-    print_gaps(call, &client, &report)?;
-    if call.wants_json()? {
-        return Ok(());
-    }
-    print_failed_paths(call, &report)?;
-    error_rates::print_highest(call, &mut client)
-}
-
-/// Returns `None` if the lookup is answered as usual.
-fn moved_row(service: &str, caller: &CallerReport) -> Option<Vec<String>> {
-    let answers = &caller.answers;
-    let reasons = reasons(answers).join("; ");
-    (!reasons.is_empty()).then(|| {
-        row([
-            &lookup_name(service, &answers.lookup),
-            caller.datacenter.as_str(),
-            &format_shares(service, answers, &answers.now),
-            &known((answers.moved > 0).then_some(answers.moved), |percent| format!("{percent} %")),
-            &reasons,
-        ])
-    })
-}
-
-fn print_failed_paths(call: &mut Invocation<'_>, report: &FailoverReport) -> anyhow::Result<()> {
-    let mut rows = Vec::new();
-    for caller in report.services.iter().flat_map(|service| &service.callers) {
-        for path in &caller.answers.failed_paths {
-            let error = escape(&path.error);
-            rows.push(row([
-                &path.service,
-                caller.datacenter.as_str(),
-                path.datacenter.as_str(),
-                &error,
-            ]));
-        }
-    }
-    rows.sort();
-    rows.dedup();
-    if rows.is_empty() {
-        return Ok(());
-    }
-    rows.insert(0, row(["Service", "Callers", "Cannot reach", "Error"]));
-    call.print(format!("\nFailed paths:\n{}", columns(&rows)))
-}
-
-/// Returns why a lookup has moved or has no instances; nothing if it is answered as usual.
-fn reasons(answers: &Answers) -> Vec<&str> {
-    let mut reasons = Vec::from_iter(answers.ceilings.iter().map(|ceiling| &*ceiling.text));
-    if reasons.is_empty() {
-        reasons.extend(
-            MOVED.iter().find(|(reason, _)| *reason == answers.reason).map(|(_, text)| *text),
-        );
-    }
-    if answers.now.is_empty() {
-        reasons.insert(
-            0,
-            if reasons.is_empty() { "unavailable: no healthy instance" } else { "unavailable" },
-        );
-    }
-    reasons.extend(answers.pending_return.as_ref().map(|pending| &*pending.text));
-    reasons
 }
 
 /// Says which lookups a report does not cover.

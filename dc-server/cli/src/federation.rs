@@ -40,7 +40,7 @@ pub(super) const PROMOTE: CliCommand = CliCommand {
 fn promote(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let dc = datacenter(call)?;
     let mut client = call.client()?;
-    let left = left_behind(&mut client, dc);
+    let left = left_behind(&mut client, dc).map(|findings| describe_left_behind(&findings, dc));
     if call.args.is_set("dry-run") {
         return call.print(
             left?.unwrap_or_else(|| format!("A promotion of {dc} would leave no records behind.")),
@@ -59,8 +59,8 @@ fn promote(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     ))
 }
 
-/// Describes what does not move to a primary datacenter; `None` if there is nothing.
-fn left_behind(client: &mut ApiClient, dc: &str) -> anyhow::Result<Option<String>> {
+/// Returns what does not move to a primary datacenter.
+fn left_behind(client: &mut ApiClient, dc: &str) -> anyhow::Result<Vec<LeftBehind>> {
     let failed = format!("Could not check what does not move to {dc}");
     let response = client.get(&format!("/v1/federation/promote/{dc}"), &[]);
     if response.as_ref().is_ok_and(|response| response.status == StatusCode::METHOD_NOT_ALLOWED) {
@@ -69,9 +69,13 @@ fn left_behind(client: &mut ApiClient, dc: &str) -> anyhow::Result<Option<String
              tokens for logins only in the primary datacenter"
         );
     }
-    let findings: Vec<LeftBehind> = response.read_json(failed)?;
+    response.read_json(failed)
+}
+
+/// Returns `None` if there are no findings.
+fn describe_left_behind(findings: &[LeftBehind], dc: &str) -> Option<String> {
     let lines: Vec<String> = findings.iter().map(|it| format!("\n  - {}", it.text)).collect();
-    Ok((!lines.is_empty()).then(|| format!("What does not move to {dc}:{}", lines.concat())))
+    (!lines.is_empty()).then(|| format!("What does not move to {dc}:{}", lines.concat()))
 }
 
 pub(super) const REMOVE: CliCommand = CliCommand {

@@ -95,7 +95,7 @@ const COMMANDS: &[&CliCommand] = &[
     &exec::COMMAND,
     &failover::EXPLAIN,
     &failover::RETURN,
-    &failover::STATUS,
+    &failover::status::COMMAND,
     &federation::ready::ACCEPT,
     &federation::diagnose::COMMAND,
     &federation::drain::DRAIN,

@@ -46,6 +46,15 @@ pub struct LogOptions {
     /// In addition to standard output.
     #[serde(serialize_with = "file_path")]
     pub file: Option<LogFileConfig>,
+    /// Whether the file replaces standard output.
+    pub file_only: bool,
+}
+
+impl LogOptions {
+    /// Returns the options of a log on standard output.
+    pub fn without_file(level: tracing::Level, json: bool) -> Self {
+        Self { level, json, file: None, file_only: false }
+    }
 }
 
 /// Maximum time to flush each output at exit.
@@ -140,7 +149,7 @@ pub fn start_with_syslog(
     let file = config.file.as_ref().map(open_file).transpose()?;
     let (filter, handle) = reload::Layer::new(filter_for(config.level));
     let mut outputs = Vec::new();
-    if !config.file.as_ref().is_some_and(|file| is_stdout(&file.path)) {
+    if !config.file.as_ref().is_some_and(|file| config.file_only || is_stdout(&file.path)) {
         let writer = stdout.clone();
         let colours = io::stdout().is_terminal();
         outputs.push(format_layer(config.json, colours, move || writer.clone()));

@@ -130,7 +130,7 @@ fn log_options(args: &ParsedArgs) -> anyhow::Result<LogOptions> {
     let level = host::log::parse_level(level).with_context(|| {
         format!("-log-level: unknown level {level:?}: use trace, debug, info, warn or err")
     })?;
-    Ok(LogOptions { level, json: args.is_set("log-json"), file: None })
+    Ok(LogOptions::without_file(level, args.is_set("log-json")))
 }
 
 fn connection_limits(args: &ParsedArgs) -> anyhow::Result<Limits> {

@@ -82,7 +82,7 @@ async fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     }
     let (bind, identity, faults) = settings(&args)?;
     let interrupt = Interrupt::listen()?;
-    let logging = logging::start(&LogOptions { level: Level::INFO, json: false, file: None })?;
+    let logging = logging::start(&LogOptions::without_file(Level::INFO, false))?;
     let outcome = serve(bind, identity, faults, interrupt).await;
     Ok(logging.finish(outcome))
 }

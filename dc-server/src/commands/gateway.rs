@@ -182,7 +182,7 @@ fn settings(args: &ParsedArgs) -> anyhow::Result<GatewaySettings> {
         entries = file.servers.iter().map(String::as_str).collect();
     }
     let servers = parse_servers(&entries)?;
-    Ok(GatewaySettings { bind, dc, servers, log: LogOptions { level, json, file: None } })
+    Ok(GatewaySettings { bind, dc, servers, log: LogOptions::without_file(level, json) })
 }
 
 fn parse_servers(entries: &[&str]) -> anyhow::Result<Vec<(NodeName, String)>> {

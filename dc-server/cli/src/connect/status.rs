@@ -64,7 +64,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         call.exit_code = NEEDS_ATTENTION;
     }
     if is_json {
-        return call.print_json(&datacenters.into_iter().map(|dc| dc.json).collect());
+        return call.print_json(&datacenters.iter().map(|dc| dc.to_json(now)).collect());
     }
     let origin = if own.is_external { "external" } else { "built-in" };
     let domain = escape(&own.trust_domain);
@@ -89,6 +89,14 @@ fn read(client: &mut ApiClient, name: String) -> DatacenterCa {
 impl DatacenterCa {
     fn certificate(&self) -> Option<&Intermediate> {
         self.intermediate.as_ref().ok()?.as_ref()
+    }
+
+    fn to_json(&self, now: Timestamp) -> Value {
+        let mut json = self.json.clone();
+        if let Some(problem) = self.problem(now) {
+            json["Problem"] = problem.into();
+        }
+        json
     }
 
     fn problem(&self, now: Timestamp) -> Option<&str> {

@@ -34,26 +34,26 @@ pub(super) fn print_all(call: &mut Invocation<'_>, client: &mut ApiClient) -> an
     Ok(())
 }
 
-/// Prints nothing without reports. Agents of earlier versions and datacenters without a leader have none.
-pub(super) fn print_highest(
-    call: &mut Invocation<'_>,
-    client: &mut ApiClient,
-) -> anyhow::Result<()> {
+/// Returns no rates if they cannot be read: agents of earlier versions have none.
+pub(super) fn available(call: &Invocation<'_>, client: &mut ApiClient) -> ErrorRates {
     let has_leader =
         client.get("/v1/status/leader", &[]).read_json::<String>("").is_ok_and(|it| !it.is_empty());
     let parameters: &[_] = if has_leader { &[] } else { &[("stale", "")] };
     let (answer, _) = fetch(call, client, parameters).unwrap_or_default();
-    let rates = &answer.rates;
-    if !rates.is_empty() {
-        call.print(format!(
-            "\n{}",
-            format_rates(&answer, &rates[..rates.len().min(HIGHEST_SHOWN)])
-        ))?;
-    }
-    if rates.len() > HIGHEST_SHOWN {
-        call.print(format!("and {} more (-errors)", rates.len() - HIGHEST_SHOWN))?;
-    }
-    Ok(())
+    answer
+}
+
+/// Returns `None` without reports.
+pub(super) fn format_highest(answer: &ErrorRates) -> Option<String> {
+    let (highest, others) = answer.rates.split_at(answer.rates.len().min(HIGHEST_SHOWN));
+    let table = (!highest.is_empty()).then(|| format_rates(answer, highest))?;
+    Some(match others.len() {
+        0 => table,
+        count => format!(
+            "{table}
+and {count} more (-errors)"
+        ),
+    })
 }
 
 fn fetch(

@@ -1,10 +1,13 @@
 //! `federation status`: health, servers, circuit breakers and reachability as tables.
 
+use std::io::Write;
+
 use answers::status::{
     DatacenterStatus, FederationStatus, MatrixRow, PrimaryDatacenter, RefusedServer, Route, Routes,
 };
+use serde_json::json;
 
-use super::{drain, left_behind};
+use super::{describe_left_behind, drain, left_behind};
 use crate::{
     CliCommand, FORMAT, Invocation,
     response::ReadResponse,
@@ -31,11 +34,26 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
-    let (status, json): (FederationStatus, _) =
+    let (status, mut json): (FederationStatus, _) =
         client.get("/v1/federation/status", &[]).read_with_json("Error retrieving the status")?;
+    let left = promoted_primary(&status).map(|dc| (dc, left_behind(&mut client, dc)));
+    // The status is printed even if the drains cannot be read, as during the loss of a datacenter.
+    let drains = (!status.in_drain.is_empty()).then(|| drain::drains(&mut client));
+
     if call.wants_json()? {
+        match left {
+            Some((_, Ok(findings))) => json["LeftBehind"] = json!(findings),
+            Some((_, Err(error))) => writeln!(call.io.err, "{error}")?,
+            None => {}
+        }
+        match drains {
+            Some(Ok((_, drains))) => json["Drains"] = drains,
+            Some(Err(error)) => writeln!(call.io.err, "{error}")?,
+            None => {}
+        }
         return call.print_json(&json);
     }
+
     let seen_by = format!("As seen by {} in {}", status.server, status.datacenter);
     call.print(format!("{seen_by}:\n\n{}", datacenters(&status)))?;
     if call.args.is_set("servers") {
@@ -48,14 +66,13 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if let Some(primary) = &status.primary {
         call.print(format!("\n{}", describe_primary(primary, &status.datacenter)))?;
     }
-    if let Some(dc) = promoted_primary(&status) {
-        let left = left_behind(&mut client, dc);
-        if let Some(text) = left.unwrap_or_else(|error| Some(error.to_string())) {
+    if let Some((dc, findings)) = left {
+        let described = findings.map(|findings| describe_left_behind(&findings, dc));
+        if let Some(text) = described.unwrap_or_else(|error| Some(error.to_string())) {
             call.print(text)?;
         }
     }
-    if !status.in_drain.is_empty() {
-        let (drains, _) = drain::drains(&mut client)?;
+    if let Some((drains, _)) = drains.transpose()? {
         call.print(format!("\n{}", drain::describe_active(&drains)))?;
     }
     let removed: Vec<&str> = status.removed.iter().map(|dc| &*dc.name).collect();

@@ -110,7 +110,7 @@ async fn save_once(
             Some(datacenter) => datacenter,
             None => local_datacenter(agent).await?,
         };
-        Saver::new(source, datacenter, storage, settings.retain).save(&stop).await.map(drop)
+        Saver::new(source, datacenter, storage, settings).save(&stop).await.map(drop)
     };
     tokio::select! {
         outcome = saving => outcome,
@@ -148,7 +148,7 @@ async fn run_daemon(
         );
     }
     let (status, statuses) = watch::channel(SavingStatus::Standby);
-    let saver = Saver::new(source, local, storage, settings.retain);
+    let saver = Saver::new(source, local, storage, settings);
     let mut registration = Registration::new(agent.another(), settings);
     let shutdown = CancellationToken::new();
     tokio::select! {

@@ -19,7 +19,7 @@ use host::files::{PRIVATE_FILE_MODE, new_file::NewFile};
 use state::{consul_snapshot::RecordKind, snapshot::frames::FrameReader};
 
 use super::{consul, reader::SnapshotReader};
-use crate::{ArgumentCount, CliCommand, Invocation};
+use crate::{ArgumentCount, CliCommand, Invocation, flags::ParsedArgs};
 
 /// Standard output, as a file name.
 const STANDARD_OUTPUT: &str = "-";
@@ -51,6 +51,7 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
     flags: flags! {
         "format=format" =>
             "Format of the snapshot: causeway or consul. The default is causeway.",
+        "uncompressed" => "Do not compress the file, so that version 0.3 and earlier can read it.",
         "append-filename=list" =>
             "Details to add to the file name before its extension: version, dc, node and status (leader or follower) of the agent, separated by commas.",
     },
@@ -64,16 +65,22 @@ const SKIPPED_NAMES: &str = "x-causeway-skipped-names";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SnapshotFormat {
     Causeway,
+    /// Causeway's format without gzip, which version 0.3 and earlier read.
+    Uncompressed,
     /// For Consul 1.8 and later versions.
     Consul,
 }
 
 impl SnapshotFormat {
-    fn parse(name: Option<&str>) -> anyhow::Result<Self> {
-        match name {
-            None | Some("causeway") => Ok(Self::Causeway),
-            Some("consul") => Ok(Self::Consul),
-            Some(other) => bail!("invalid -format {other:?}: use causeway or consul"),
+    pub(crate) fn from_flags(args: &ParsedArgs) -> anyhow::Result<Self> {
+        match (args.value("format"), args.is_set("uncompressed")) {
+            (None | Some("causeway"), false) => Ok(Self::Causeway),
+            (None | Some("causeway"), true) => Ok(Self::Uncompressed),
+            (Some("consul"), false) => Ok(Self::Consul),
+            (Some("consul"), true) => {
+                bail!("Consul only restores compressed snapshots: remove -uncompressed")
+            }
+            (Some(other), _) => bail!("invalid -format {other:?}: use causeway or consul"),
         }
     }
 }
@@ -82,6 +89,7 @@ impl SnapshotFormat {
 enum SnapshotFilter {
     /// The agent sends the plain format, which the commands of all versions can verify.
     Causeway(Box<FrameReader>, GzEncoder<Vec<u8>>),
+    Uncompressed(Box<FrameReader>),
     /// The format of Consul is compressed already.
     Consul(GzDecoder<Sink>),
 }
@@ -92,6 +100,7 @@ impl SnapshotFilter {
             SnapshotFormat::Causeway => {
                 Self::Causeway(Box::default(), GzEncoder::new(Vec::new(), COMPRESSION))
             }
+            SnapshotFormat::Uncompressed => Self::Uncompressed(Box::default()),
             SnapshotFormat::Consul => Self::Consul(GzDecoder::new(io::sink())),
         }
     }
@@ -104,6 +113,11 @@ impl SnapshotFilter {
                 while frames.next_frame()?.is_some() {}
                 encoder.write_all(&data)?;
                 Ok(std::mem::take(encoder.get_mut()).into())
+            }
+            Self::Uncompressed(frames) => {
+                frames.feed(&data);
+                while frames.next_frame()?.is_some() {}
+                Ok(data)
             }
             Self::Consul(decoder) => {
                 decoder.write_all(&data)?;
@@ -118,6 +132,10 @@ impl SnapshotFilter {
             Self::Causeway(frames, encoder) => {
                 frames.finish()?;
                 Ok(encoder.finish()?.into())
+            }
+            Self::Uncompressed(frames) => {
+                frames.finish()?;
+                Ok(Bytes::new())
             }
             Self::Consul(decoder) => {
                 decoder.finish()?;
@@ -143,7 +161,7 @@ pub(crate) struct SavedSnapshot {
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut path = PathBuf::from(call.required_argument("FILE")?);
     let is_file = path.as_os_str() != STANDARD_OUTPUT;
-    let format = SnapshotFormat::parse(call.args.value("format"))?;
+    let format = SnapshotFormat::from_flags(call.args)?;
     if let Some(list) = call.args.value("append-filename") {
         let details = file_name::parse_details(list)?;
         if !is_file {
@@ -196,7 +214,7 @@ pub(crate) async fn to_file(
     });
     let saved = saved.await?;
     match (file.stored().with_context(|| failure("write", path))?, format) {
-        (Some(stored), SnapshotFormat::Causeway) => {
+        (Some(stored), SnapshotFormat::Causeway | SnapshotFormat::Uncompressed) => {
             let mut stored = SnapshotReader::new(stored, path)?;
             while stored.next_frame()?.is_some() {}
         }
@@ -216,7 +234,7 @@ pub(crate) async fn receive(
     mut write: impl FnMut(Bytes) -> anyhow::Result<()>,
 ) -> anyhow::Result<SavedSnapshot> {
     let (query, timeout): (&[_], _) = match format {
-        SnapshotFormat::Causeway => (&[], STALL_TIMEOUT),
+        SnapshotFormat::Causeway | SnapshotFormat::Uncompressed => (&[], STALL_TIMEOUT),
         SnapshotFormat::Consul => (&[("format", "consul")], CONVERSION_TIMEOUT),
     };
     let mut response = agent.open(ApiRequest::get("/v1/snapshot", query), timeout).await?;

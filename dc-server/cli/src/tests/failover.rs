@@ -141,6 +141,79 @@ fn failover_status_lists_only_lookups_that_have_moved() {
 }
 
 #[test]
+fn the_json_of_failover_status_has_what_its_text_says() {
+    let report = r#"{"Lost":["dc2"],"Services":[{"Service":"batch"},{"Service":"web","Callers":[
+        {"Datacenter":"dc1","Now":[{"Datacenter":"dc1","Instances":3}],
+         "FailedPaths":[{"Datacenter":"dc3","Service":"web","Error":"no response"}]}]}]}"#;
+    assert_exchange(
+        &["failover", "status", "-format=json"],
+        &[(200, report)],
+        "",
+        expect![[r#"
+            > GET /v1/federation/failover?stale
+            [
+              {
+                "Policy": false,
+                "Now": [],
+                "Reason": "unreachable",
+                "Moved": 0,
+                "Then": [],
+                "Datacenter": "",
+                "Outcome": "nowhere",
+                "Service": "batch",
+                "Text": "unavailable: only runs in lost datacenters"
+              }
+            ]
+            ! Some paths fail: add -detailed to list them
+            ! dc2 is lost, so its callers are not listed
+            = 0"#]],
+    );
+    assert_exchange(
+        &["failover", "status", "-format=json", "-detailed"],
+        &[(200, report), (200, r#""10.1.0.1:8300""#), (200, r#"{"WindowSeconds":30}"#)],
+        "",
+        expect![[r#"
+            > GET /v1/federation/failover?stale
+            > GET /v1/status/leader
+            > GET /v1/federation/failover/errors
+            {
+              "Lookups": [
+                {
+                  "Policy": false,
+                  "Now": [],
+                  "Reason": "unreachable",
+                  "Moved": 0,
+                  "Then": [],
+                  "Datacenter": "",
+                  "Outcome": "nowhere",
+                  "Service": "batch",
+                  "Text": "unavailable: only runs in lost datacenters"
+                }
+              ],
+              "FailedPaths": [
+                {
+                  "Service": "web",
+                  "Callers": "dc1",
+                  "Datacenter": "dc3",
+                  "Error": "no response"
+                }
+              ],
+              "ErrorRates": {
+                "WindowSeconds": 30,
+                "Rates": [],
+                "Unknown": []
+              },
+              "Lost": [
+                "dc2"
+              ],
+              "Unknown": []
+            }
+            ! dc2 is lost, so its callers are not listed
+            = 0"#]],
+    );
+}
+
+#[test]
 fn all_datacenters_that_answer_permit_their_returns() {
     let answers =
         [(200, r#"["dc1","dc2","dc3"]"#), (200, "true"), (500, "dc2 is lost"), (200, "false")];

@@ -9,7 +9,7 @@ use api::{
         wire::DEADLINE_MAX,
     },
 };
-use certs::https::HANDSHAKE_TIMEOUT;
+use certs::{https::HANDSHAKE_TIMEOUT, progress::EXTENSION_MAX};
 use lan_agent::{
     agent::REQUEST_TIMEOUT,
     http::rules::{WAIT_DEFAULT, WAIT_MAX},
@@ -44,6 +44,7 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("limits.kv_max_value_size", Integer),
     used("limits.txn_max_req_len", Integer),
     used("limits.rpc_client_timeout", Time).default_time(REQUEST_TIMEOUT),
+    used("limits.rpc_transfer_timeout", Time).default_time(EXTENSION_MAX),
     ignored("limits.rpc_max_conns_per_client", Integer, SINGLE_CONNECTION),
     used("limits.https_handshake_timeout", Time).default_time(HANDSHAKE_TIMEOUT),
     ignored("limits.rpc_handshake_timeout", Time, FIXED_HANDSHAKE_TIMEOUT),
@@ -75,6 +76,9 @@ pub struct RequestLimits {
     /// Timeout of requests to servers, except for blocking queries and long transfers that advance.
     #[serde(serialize_with = "go_json::duration")]
     pub rpc_client_timeout: Duration,
+    /// How much longer such a transfer may take; may be zero.
+    #[serde(serialize_with = "go_json::duration")]
+    pub rpc_transfer_timeout: Duration,
     /// In bytes.
     pub kv_max_value_size: usize,
     /// In bytes.
@@ -100,6 +104,11 @@ impl ConfigBuilder<'_> {
             },
             https_handshake_timeout: self.timeout("limits.https_handshake_timeout", Duration::MAX),
             rpc_client_timeout: self.timeout("limits.rpc_client_timeout", DEADLINE_MAX),
+            rpc_transfer_timeout: self.at_most(
+                "limits.rpc_transfer_timeout",
+                self.duration("limits.rpc_transfer_timeout"),
+                EXTENSION_MAX,
+            ),
             kv_max_value_size,
             txn_max_req_len,
             default_query_time: self.timeout("default_query_time", longest_query_time()),

@@ -25,6 +25,7 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("log_json", Bool).flag("log-json", "Log in JSON format."),
     used("log_file", Text)
         .flag("log-file=path", "Also log to a file, or to consul.log in a directory."),
+    used("log_file_only", Bool),
     used("log_rotate_bytes", Integer)
         .flag("log-rotate-bytes=bytes", "Size at which the log file is rotated."),
     used("log_rotate_duration", Time)
@@ -46,7 +47,12 @@ impl ConfigBuilder<'_> {
             self.add_bad_value("log_level", expected, format!("{name:?}"));
             Level::INFO
         });
-        LogOptions { level, json: self.bool("log_json"), file: self.log_file() }
+        let file = self.log_file();
+        let file_only = self.bool("log_file_only");
+        if file_only && file.is_none() {
+            self.warnings.push("log_file_only has no effect without log_file".to_owned());
+        }
+        LogOptions { level, json: self.bool("log_json"), file, file_only }
     }
 
     pub(super) fn syslog(&mut self) -> Option<SyslogConfig> {

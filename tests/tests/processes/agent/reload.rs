@@ -78,6 +78,21 @@ async fn log_file_and_output_get_the_same_lines() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_log_file_only_the_output_gets_no_lines() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("agent.log");
+    let cluster = start_with(json!({ "log_file": path, "log_file_only": true })).await;
+    let first_line = until(timeouts::CHANGE, "two lines in the file", async || {
+        let text = fs::read_to_string(&path).unwrap();
+        let first = text.lines().next().filter(|_| text.lines().count() > 1);
+        first.map(str::to_owned).ok_or(text.clone())
+    })
+    .await;
+    let (_time, message) = first_line.split_once(' ').unwrap();
+    assert!(!cluster.agents[0].full_log().contains(message), "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn syslog_that_starts_late_gets_lines_with_their_severity() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");

@@ -16,6 +16,7 @@ use tracing::{info, warn};
 use super::{
     names::{self, StoredFile},
     registration::SavingStatus,
+    settings::Settings,
     storage::Storage,
 };
 use crate::snapshot::save::{self, SnapshotFormat};
@@ -29,6 +30,7 @@ pub(super) struct Saver {
     storage: Storage,
     /// Number of snapshots to keep; 0: all.
     retain: usize,
+    format: SnapshotFormat,
 }
 
 /// A snapshot in the storage.
@@ -52,9 +54,9 @@ impl Saver {
         agent: AgentConnection,
         datacenter: String,
         storage: Storage,
-        retain: usize,
+        settings: &Settings,
     ) -> Self {
-        Self { agent, datacenter, storage, retain }
+        Self { agent, datacenter, storage, retain: settings.retain, format: settings.format }
     }
 
     /// Saves a snapshot in each interval, until `stop` is canceled or too many have failed.
@@ -128,7 +130,7 @@ impl Saver {
         let saved = tokio::select! {
             biased;
             () = stop.cancelled() => bail!("interrupted"),
-            saved = save::to_file(&mut self.agent, &file, SnapshotFormat::Causeway) => saved?,
+            saved = save::to_file(&mut self.agent, &file, self.format) => saved?,
         };
         let stored = StoredFile { name, len: saved.len };
         self.storage.store(&file, &stored, stop).await?;

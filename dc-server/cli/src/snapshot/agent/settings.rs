@@ -9,6 +9,7 @@ use crate::{
     aws::{AwsEnvironment, credentials::Credentials},
     flags::{Flag, ParsedArgs},
     logging::LogOptions,
+    snapshot::save::SnapshotFormat,
 };
 
 /// Shorter intervals are probably a mistake.
@@ -54,6 +55,7 @@ pub(super) const FLAGS: fn() -> Vec<Flag> = flags! {
     "service=name" => "Name of the registered service. The default is consul-snapshot.",
     "syslog" => "Accepted and ignored: the log is written to standard output.",
     "syslog-facility=name" => "Accepted and ignored, like -syslog.",
+    "uncompressed" => "Do not compress the files, so that version 0.3 and earlier can read them.",
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +64,7 @@ pub(super) struct Settings {
     pub(super) interval: Option<Duration>,
     /// Number of snapshots to keep; 0: all.
     pub(super) retain: usize,
+    pub(super) format: SnapshotFormat,
     pub(super) max_failures: u32,
     pub(super) lock_key: String,
     pub(super) service: String,
@@ -146,12 +149,13 @@ impl Settings {
         Ok(Self {
             interval,
             retain: options.number("retain", 30)?,
+            format: SnapshotFormat::from_flags(args)?,
             max_failures,
             lock_key: text("lock-key", "consul-snapshot/lock"),
             service: text("service", "consul-snapshot"),
             deregister_after: options.duration("deregister-after", "72h")?,
             storage,
-            log: LogOptions { level, json: false, file: None },
+            log: LogOptions::without_file(level, false),
         })
     }
 }

@@ -217,6 +217,7 @@ async fn a_lost_server_that_returns_with_other_data_does_not_take_part() {
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(cluster.raft(lost).failure(), Some(failure), "it does not try again");
     let state = cluster.raft(lost).state();
+    // The restarted server applies only what it knows to be committed, which lacks its last writes.
     assert_eq!([30, 40, 79].map(|key| get(&state, key).is_some()), [true, false, false]);
 
     // The leader compacts its log, and then has only a snapshot to send.

@@ -1,7 +1,7 @@
 //! Simulates days of operation without false alarms, and measures how long real failures take to be
 //! detected.
 //!
-//! `DAYS=7 cargo test -p wan-federation bad_network` simulates a week, in about six minutes.
+//! `make soak` simulates a week for each test of false alarms, which takes about six minutes.
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use simulated_network::Link;
@@ -30,19 +30,13 @@ const DETECTION_P99_MAX: Duration = Duration::from_secs(5);
 /// The maximum detection time.
 const DETECTION_MAX: Duration = Duration::from_secs(15);
 
-#[allow(clippy::disallowed_methods, reason = "the time is passed through the environment")]
-fn requested_time() -> Option<Duration> {
-    let days: u32 = std::env::var("DAYS").ok()?.parse().expect("DAYS is a number");
-    Some(days * 24 * HOUR)
-}
-
-/// Simulates an hour after a failure, or a day for fresh seeds. Returns the number of connections that
+/// Simulates an hour after a failure, or a week for fresh seeds. Returns the number of connections that
 /// were considered dead.
 fn simulate_long(seed: u64, inject: impl FnOnce(&mut MonitorSimulation)) -> u32 {
     let mut simulation = MonitorSimulation::new(seed, OTHERS + 1, 3, BAD_NETWORK);
     simulation.run(Duration::from_secs(60));
     inject(&mut simulation);
-    simulation.run(requested_time().unwrap_or(seeds::size(seed, HOUR, 24 * HOUR)));
+    simulation.run(seeds::size(seed, HOUR, 7 * 24 * HOUR));
     for (number, observer) in simulation.observers.iter().enumerate() {
         assert!(observer.lost.is_empty(), "a{}: {:?}", number + 1, observer.lost);
         for number in 2..=OTHERS + 1 {

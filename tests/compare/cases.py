@@ -17,7 +17,7 @@ def generate(endpoint: Endpoint) -> list[Case]:
     def case(name: str, body: Json, query: str) -> Case:
         return Case(f"{endpoint.name}, {name}", partial(endpoint.run, body=body, query=query))
 
-    bodies = [*_at_limits(endpoint), *_mistakes(endpoint.body)]
+    bodies = [*_at_limits(endpoint), *mistakes(endpoint.body), ("no body", b"")]
     return [
         *(case(name, usual(endpoint.body), query) for name, query in _queries(endpoint)),
         *(case(name, body, _datacenter(endpoint, name)) for name, body in bodies),
@@ -87,7 +87,7 @@ def _at_limits(endpoint: Endpoint) -> Iterator[tuple[str, Json]]:
         yield f"{label(path)} at its limit ({size})", replaced(endpoint.body, path, field.make(size))
 
 
-def _mistakes(described: Json) -> Iterator[tuple[str, Json]]:
+def mistakes(described: Json) -> Iterator[tuple[str, Json]]:
     objects = [path for path, part in walk(described) if isinstance(part, dict) and not isinstance(part, Map)]
     for path in objects:
         body = usual(described)
@@ -107,7 +107,6 @@ def _mistakes(described: Json) -> Iterator[tuple[str, Json]]:
                     yield f"{label((*path, name))} misplaced in {label(place)}", body
     if () in objects:
         yield "dc as a field", usual(described) | {"dc": "dc2"}
-    yield "no body", b""
 
 
 def _queries(endpoint: Endpoint) -> Iterator[tuple[str, str]]:

@@ -57,6 +57,8 @@ class ComparedSystem(System):
 class Federation:
     def __init__(self, name: str, binary: Path, directory: Path, number: int) -> None:
         self.name = name
+        self.binary = binary
+        self.directory = directory
         self.is_release = name not in (CANDIDATE, CONSUL)
         self.net = f"127.{100 + number}"
         self.cluster = Cluster(ComparedSystem(name, binary, directory), directory, self.net, DATACENTERS, servers=1)

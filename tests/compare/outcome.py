@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from harness.clients import Reply
 
-from .federation import CANDIDATE, Federation, Json
+from .federation import CANDIDATE, CONSUL, Federation, Json
 
 # These differ between two runs of the same system.
 VOLATILE = {
@@ -21,7 +21,7 @@ TEXT_LEN_MAX = 200
 
 @dataclass(frozen=True)
 class Outcome:
-    # An HTTP status, or the response code of DNS.
+    # An HTTP status, the response code of DNS, the verdict on a configuration, or the exit code of a command.
     status: int | str
     answer: Json
     data: Json = None
@@ -30,7 +30,8 @@ class Outcome:
 
     @property
     def is_accepted(self) -> bool:
-        return self.status in (200, "NOERROR")
+        """Every exit code of a command that the version knows is a result on which scripts depend."""
+        return self.status in (200, "NOERROR", "valid", "started") or str(self.status).startswith("exit ")
 
 
 @dataclass(frozen=True)
@@ -39,8 +40,11 @@ class Case:
     run: Callable[[Federation], Outcome]
     # Set if only this release is compared.
     release: str | None = None
+    has_consul: bool = True
 
     def applies_to(self, system: str) -> bool:
+        if system == CONSUL and not self.has_consul:
+            return False
         return self.release is None or system in (CANDIDATE, self.release)
 
 

@@ -15,7 +15,6 @@ use cli::{
 use futures::future::join_all;
 use serde::{Serialize, Serializer};
 use tokio::time::timeout;
-use topology::collect::CollectTree;
 use tracing::{debug, warn};
 
 /// Timeout of one source, including its retries.
@@ -87,7 +86,7 @@ impl JoinSource {
                 let variables = env::vars_os().map(|(name, value)| {
                     (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
                 });
-                let environment = AwsEnvironment(variables.collect_map());
+                let environment = AwsEnvironment(variables.collect());
                 Ok(query.addresses(environment).await?.iter().map(ToString::to_string).collect())
             }
             Self::Program { path, args } => program::addresses(path, args)

@@ -14,7 +14,6 @@ mod validate;
 
 use cli::CliCommand;
 
-/// A constant would make the binary compile the code of these commands a second time.
 pub static COMMANDS: &[&CliCommand] = &[
     &agent::COMMAND,
     &connect::envoy::COMMAND,

@@ -34,8 +34,6 @@ use std::{
     sync::Arc,
 };
 
-use futures::future::BoxFuture;
-
 use self::{
     request::IncomingMessage, resolve::DnsResolver, serve::DnsSockets, settings::DnsSettings,
 };
@@ -99,7 +97,7 @@ pub fn can_parse(bytes: &[u8]) -> bool {
 pub fn bind(
     config: Config,
     agent: Arc<Agent>,
-) -> Result<(DnsHandle, BoxFuture<'static, ()>), DnsBindError> {
+) -> Result<(DnsHandle, impl Future<Output = ()> + Send + use<>), DnsBindError> {
     let mut sockets = Vec::new();
     let mut addresses = Vec::new();
     for addr in config.listen {
@@ -111,6 +109,5 @@ pub fn bind(
     settings.recursors.exclude(&addresses);
     let resolver = Arc::new(DnsResolver::new(agent, settings));
     let dns = DnsHandle { resolver: resolver.clone(), addresses: addresses.into() };
-    // Without the box, every crate that awaits this future would compile its code.
-    Ok((dns, Box::pin(serve::run(resolver, sockets))))
+    Ok((dns, serve::run(resolver, sockets)))
 }

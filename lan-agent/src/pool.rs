@@ -59,7 +59,6 @@ use futures::{
 use tokio::sync::{mpsc, oneshot};
 use topology::{
     Coordinate, MemberProfile, NodeName, PoolMember,
-    collect::CollectTree,
     gossip::{self, NotJoined, PeerCredentials},
 };
 
@@ -375,7 +374,7 @@ impl LanPool {
     /// Returns the names of all segments that this node is in. For a server, the first one is the
     /// default segment, whose name is empty.
     pub fn segments(&self) -> BTreeSet<&str> {
-        self.segment_names().collect_set()
+        self.segment_names().collect()
     }
 
     fn segment_names(&self) -> impl Iterator<Item = &str> {

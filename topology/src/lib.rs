@@ -6,7 +6,6 @@
 
 pub mod backoff;
 pub mod boolean;
-pub mod collect;
 pub mod coordinate;
 pub mod deflate;
 pub mod document;

@@ -5,8 +5,9 @@ pub mod layout;
 pub mod svg;
 pub mod text;
 
+use std::collections::BTreeSet;
+
 use crate::{
-    collect::CollectTree,
     link::LinkQuality,
     name::Datacenter,
     plan::{PlannedDatacenter, TopologyPlan},
@@ -88,7 +89,7 @@ fn contents(plan: &TopologyPlan, datacenter: &PlannedDatacenter) -> Vec<String> 
         lines.push("primary datacenter".to_owned());
     }
     lines.push(counted(usize::from(*servers), "server"));
-    lines.extend(sites.iter().collect_set().iter().map(|site| format!("site {site}")));
+    lines.extend(sites.iter().collect::<BTreeSet<_>>().iter().map(|site| format!("site {site}")));
     let others = [(*clients, "client agent"), (*gateways, "gateway")];
     lines.extend(
         others

@@ -36,7 +36,6 @@ use std::collections::BTreeSet;
 
 use crate::{
     NodeRole, Site,
-    collect::CollectTree,
     document::{self, DocumentError, DocumentSection},
     gateway,
     name::{Datacenter, NodeName},
@@ -145,9 +144,9 @@ impl TopologyPlan {
             None
         };
         let services = PlannedService::read_all(root, &known)?;
-        let places = Vec::from_iter(
-            datacenters.iter().flat_map(PlannedDatacenter::places).cloned().collect_set(),
-        );
+        let places = Vec::from_iter(BTreeSet::from_iter(
+            datacenters.iter().flat_map(PlannedDatacenter::places).cloned(),
+        ));
         let links = PlannedLinks::from_document(root, &places)?;
         let mesh = PlannedMesh::from_document(root, &services)?;
         if !mesh.is_empty() && primary.is_none() && datacenters.len() > 1 {
@@ -199,7 +198,7 @@ impl PlannedDatacenter {
         let sites =
             section.texts("sites")?.into_iter().map(Site::new).collect::<Result<Vec<_>, _>>();
         let sites = sites.map_err(|error| section.error("sites", error.to_string()))?;
-        let occupied = sites.iter().take(servers.into()).collect_set();
+        let occupied: BTreeSet<_> = sites.iter().take(servers.into()).collect();
         if section.has("sites") && occupied.len() < SITES_MIN {
             let reason = format!("the servers stand in {} sites; {TOO_FEW_SITES}", occupied.len());
             return Err(section.error("sites", reason));

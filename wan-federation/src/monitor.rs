@@ -32,9 +32,7 @@ use std::{
 use bytes::Bytes;
 use certs::link::HeartbeatRate;
 use tokio::sync::Notify;
-use topology::{
-    Datacenter, MemberProfile, MemberStatus, NodeName, PoolMember, collect::CollectTree,
-};
+use topology::{Datacenter, MemberProfile, MemberStatus, NodeName, PoolMember};
 
 use self::{
     assignment::{ServerKey, assigned_servers},
@@ -249,7 +247,7 @@ impl DatacenterMonitor {
     fn update_members(&mut self, now: Duration, members: &[PoolMember]) {
         let others = || members.iter().filter(|member| member.profile.dc != self.me.0);
         let key = |member: &PoolMember| (member.profile.dc.clone(), member.profile.name.clone());
-        let known: BTreeSet<ServerKey> = others().map(key).collect_set();
+        let known: BTreeSet<ServerKey> = others().map(key).collect();
         self.servers.retain(|key, _| known.contains(key));
         for member in members.iter().filter(|member| member.profile.dc != self.me.0) {
             let addr = member.profile.addr;
@@ -302,12 +300,12 @@ impl DatacenterMonitor {
         // map. Alive servers therefore come last.
         let (alive, failed): (Vec<_>, Vec<_>) =
             self.monitored().partition(|(_, tracked)| tracked.is_alive);
-        failed.into_iter().chain(alive).map(wanted_path).collect_map()
+        failed.into_iter().chain(alive).map(wanted_path).collect()
     }
 
     /// Returns this server's own observations.
     fn own_observations(&self, now: Duration) -> BTreeMap<ServerKey, Observation> {
-        self.monitored().map(|(key, tracked)| (key.clone(), tracked.observation(now))).collect_map()
+        self.monitored().map(|(key, tracked)| (key.clone(), tracked.observation(now))).collect()
     }
 
     /// Returns the observations of a server, by observer. `own` are those of this server.
@@ -319,7 +317,7 @@ impl DatacenterMonitor {
     ) -> BTreeMap<NodeName, Observation> {
         let own_observation = own.get(key).map(|seen| (&self.me.1, seen.clone()));
         let all = self.peers.observations_of(now, key).chain(own_observation);
-        all.map(|(observer, seen)| (observer.clone(), seen)).collect_map()
+        all.map(|(observer, seen)| (observer.clone(), seen)).collect()
     }
 
     fn evaluate(

@@ -29,9 +29,7 @@ use certs::{
 use futures::FutureExt;
 use tokio::{task::JoinSet, time::Instant};
 use topology::{
-    Datacenter, MemberProfile, MemberStatus, PoolMember,
-    collect::CollectTree,
-    gateway,
+    Datacenter, MemberProfile, MemberStatus, PoolMember, gateway,
     gossip::{
         Actions, DatacenterRemoval, Driver, GossipEngine, GossipEvent, GossipInput, PoolScope,
     },
@@ -223,7 +221,7 @@ impl WanPool {
         let by_datacenter = |(by, it): (&SocketAddr, &Exclusion)| {
             Some((self.by_addr.get(by)?.profile.dc.clone(), it.why.clone()))
         };
-        current.filter_map(by_datacenter).collect_map()
+        current.filter_map(by_datacenter).collect()
     }
 
     fn may_warn(&mut self) -> bool {

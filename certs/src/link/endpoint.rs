@@ -11,7 +11,6 @@ use std::{
     future::Future,
     hash::{DefaultHasher, Hash, Hasher},
     net::SocketAddr,
-    pin::Pin,
     sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
@@ -391,8 +390,6 @@ impl EndpointState {
 
     /// Runs a task until the endpoint shuts down.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // Boxed, so that tokio's code for a task is compiled once for all callers.
-        let task: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin(task);
         let closing = self.closing.clone();
         tokio::spawn(closing.run_until_cancelled_owned(task));
     }

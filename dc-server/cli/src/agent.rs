@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, io::Write};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use serde_json::Value;
-use topology::collect::CollectTree;
 
 use super::{ArgumentCount, CliCommand, FORMAT, Invocation, response::ReadResponse, usage_error};
 use crate::api_client::Completion;
@@ -28,11 +27,10 @@ fn info(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if call.wants_json()? {
         return call.print_json(&agent["Stats"]);
     }
-    let sections: BTreeMap<&String, &Value> = stats.iter().collect_map();
+    let sections: BTreeMap<&String, &Value> = stats.iter().collect();
     for (section, values) in sections {
         call.print(format!("{section}:"))?;
-        let values: BTreeMap<&String, &Value> =
-            values.as_object().into_iter().flatten().collect_map();
+        let values: BTreeMap<&String, &Value> = values.as_object().into_iter().flatten().collect();
         for (name, value) in values {
             let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             call.print(format!("\t{name} = {value}"))?;

@@ -5,8 +5,6 @@
 
 use std::{collections::BTreeMap, io, io::Write};
 
-use topology::collect::CollectTree;
-
 use super::{CliCommand, CommandRunner, GROUPS, Io, StartContext, find_command, flags};
 use crate::api_client;
 
@@ -78,7 +76,7 @@ fn subcommands(start: &StartContext, group: Option<&str>) -> BTreeMap<&'static s
             None => Some((name, about)),
         })
         .filter(|(name, _)| !name.contains(' '))
-        .collect_map()
+        .collect()
 }
 
 /// Returns the help for a command line: that of its command, of its group, or of the program.

@@ -51,7 +51,6 @@ use std::{
 use api::ordered_watch::OrderedReceiver;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use openraft::{
     LinearizerOption, ReadPolicy,
     errors::{ClientWriteError, Fatal, ForwardToLeader, LinearizableReadError},
@@ -205,17 +204,7 @@ impl Raft {
     /// Restores the state from the disk and starts Raft.
     ///
     /// A new server waits until a leader adds it, or for [`Raft::bootstrap`].
-    pub fn start(
-        config: Config,
-        disk: Arc<dyn Disk>,
-        transport: Arc<dyn RaftTransport>,
-    ) -> BoxFuture<'static, Result<Self, StartError>> {
-        // A future is compiled by the crate that polls it. The box keeps openraft's tasks in this crate, which is
-        // optimised for speed, and out of the caller's crate, which is optimised for size.
-        Box::pin(Self::restore_and_run(config, disk, transport))
-    }
-
-    async fn restore_and_run(
+    pub async fn start(
         config: Config,
         disk: Arc<dyn Disk>,
         transport: Arc<dyn RaftTransport>,

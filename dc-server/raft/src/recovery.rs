@@ -32,7 +32,7 @@ use std::{
 use futures::TryStreamExt;
 use openraft::{EntryPayload, RaftLogReader, entry::RaftEntry};
 use state::{ApplyError, ChangeSet, ReplicatedState};
-use topology::{MemberProfile, collect::CollectTree, text};
+use topology::{MemberProfile, text};
 
 use self::peers_file::Peer;
 use super::{
@@ -157,7 +157,7 @@ struct MembershipPoint {
 }
 
 fn nodes(membership: &Membership) -> BTreeMap<u64, RaftNode> {
-    membership.nodes().map(|(id, node)| (*id, node.clone())).collect_map()
+    membership.nodes().map(|(id, node)| (*id, node.clone())).collect()
 }
 
 /// Applies the log entries after `base` to a copy of its state, and returns the point of the last
@@ -208,9 +208,9 @@ fn new_membership(
         };
         (peer.id, RaftNode { addr: peer.addr, ..node })
     };
-    let nodes: BTreeMap<u64, RaftNode> = peers.iter().map(node).collect_map();
+    let nodes: BTreeMap<u64, RaftNode> = peers.iter().map(node).collect();
     let voters: BTreeSet<u64> =
-        peers.iter().filter(|peer| peer.voter).map(|peer| peer.id).collect_set();
+        peers.iter().filter(|peer| peer.voter).map(|peer| peer.id).collect();
     let membership = openraft::Membership::new(vec![voters], nodes);
     let membership = membership.map_err(|error| StartError::Raft(error.to_string()))?;
     Ok(Membership::new(None, membership))

@@ -10,7 +10,6 @@ pub(super) mod watch;
 
 use std::{cell::Cell, future::Future, time::Duration};
 
-use futures::FutureExt;
 use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime};
 use rand::{SeedableRng, rngs::SmallRng};
@@ -69,8 +68,6 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        // Boxed, so that tokio's code for a task is not compiled twice for each of openraft's tasks.
-        let future = future.boxed();
         match draw() {
             Some(seed) => TokioRuntime::spawn(SEED.scope(Cell::new(mix(seed, CHILD)), future)),
             None => TokioRuntime::spawn(future),

@@ -18,7 +18,6 @@ use cli::{
     config_text::{self, ConfigFormat, ConfigTextError, SourceText},
 };
 use serde_json::{Value, json};
-use topology::collect::CollectTree;
 
 use super::{error::ConfigError, flags::ConfigSources, host::HostInfo, overrides::Origin};
 
@@ -127,7 +126,7 @@ impl EnvironmentSources {
 pub fn variables() -> BTreeMap<String, String> {
     env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect_map()
+        .collect()
 }
 
 impl ConfigSources {

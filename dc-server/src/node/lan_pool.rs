@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, future::Future, net::SocketAddr, sync::Arc};
 
 use lan_agent::pool::{self, LanPool, encryption::KeyRing, segments::SegmentConfig};
-use topology::{MemberProfile, collect::CollectTree, gossip};
+use topology::{MemberProfile, gossip};
 
 use super::{Environment, gossip_keys};
 use crate::{
@@ -57,5 +57,5 @@ pub(super) fn segment_link_addresses(config: &config::AgentConfig) -> BTreeSet<S
     let segments = config.segments.iter().filter(|segment| segment.rpc_listener);
     let addrs = segments.map(|segment| segment.endpoint(&config.addresses).bind.ip());
     let further = addrs.filter(|ip| !own.ip().is_unspecified() && *ip != own.ip());
-    further.map(|ip| SocketAddr::new(ip, own.port())).collect_set()
+    further.map(|ip| SocketAddr::new(ip, own.port())).collect()
 }

@@ -15,7 +15,6 @@ use certs::{
     store::{KeyStore, PreparedKeys},
 };
 use cli::logging::LevelHandle;
-use host::blocking;
 use lan_agent::{
     agent::process::{ReloadReport, ReloadResult},
     dns::DnsHandle,
@@ -24,7 +23,7 @@ use lan_agent::{
     watches::WatchRunner,
 };
 use server::dispatch::request_rates::RequestLimiter;
-use tokio::time::Instant;
+use tokio::{task::spawn_blocking, time::Instant};
 use tracing::{error, info, warn};
 
 use super::{
@@ -113,7 +112,7 @@ impl Reloader {
     async fn apply(&mut self) -> Result<ReloadReport, ReloadError> {
         let request = self.request.clone();
         // Reading files may block.
-        let reading = blocking::spawn(move || {
+        let reading = spawn_blocking(move || {
             request.check_links()?;
             config::load(&request, &HostInfo::detect())
         });

@@ -9,7 +9,7 @@ use lan_agent::{
 };
 use server::query::lan_segment::SEGMENT_META;
 use state::{catalog::CatalogPart, view::StateView, watch::WatchTopic};
-use topology::{MemberProfile, collect::CollectTree};
+use topology::MemberProfile;
 
 use super::{BackgroundTask, Environment};
 use crate::{config, data_dir::DataDir};
@@ -68,7 +68,7 @@ fn node(config: &config::AgentConfig, me: &MemberProfile) -> CatalogNode {
         id: text(&me.id.to_string()),
         address: text(&me.addr.ip().to_string()),
         // As in Consul, `tagged_addresses` cannot change the advertised addresses.
-        tagged_addresses: configured.chain(advertised).collect_map(),
+        tagged_addresses: configured.chain(advertised).collect(),
         meta: meta(config),
     }
 }
@@ -76,7 +76,7 @@ fn node(config: &config::AgentConfig, me: &MemberProfile) -> CatalogNode {
 /// Returns the node's metadata for the catalog.
 pub(super) fn meta(config: &config::AgentConfig) -> StrMap {
     let mut meta: StrMap =
-        config.node_meta.iter().map(|(name, value)| (text(name), text(value))).collect_map();
+        config.node_meta.iter().map(|(name, value)| (text(name), text(value))).collect();
     meta.insert(text(SEGMENT_META), text(&config.segment));
     meta
 }

@@ -12,7 +12,7 @@ use api::{
 };
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
-use topology::{Coordinate, collect::CollectTree};
+use topology::Coordinate;
 
 use super::{
     ChangeSet,
@@ -152,7 +152,7 @@ pub fn latest_updates(
     updates: impl IntoIterator<Item = CoordinateUpdate>,
 ) -> Vec<CoordinateUpdate> {
     let by_node: BTreeMap<FoldedKey, CoordinateUpdate> =
-        updates.into_iter().map(|update| (fold(&update.node), update)).collect_map();
+        updates.into_iter().map(|update| (fold(&update.node), update)).collect();
     by_node.into_values().collect()
 }
 

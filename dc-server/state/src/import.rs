@@ -19,7 +19,6 @@ use api::{
 };
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
-use topology::collect::CollectTree;
 
 use crate::{
     ApplyError, ApplyResult, ChangeSet, LogCommand, ReplicatedState, WriteOp,
@@ -227,7 +226,7 @@ fn named_records(op: &WriteOp) -> BTreeSet<RecordName> {
     match op {
         WriteOp::Register(registration) => [node_name(&registration.node.name)].into(),
         WriteOp::Deregister(what) => [node_name(&what.node)].into(),
-        WriteOp::Txn { ops } => ops.iter().filter_map(of_operation).collect_set(),
+        WriteOp::Txn { ops } => ops.iter().filter_map(of_operation).collect(),
         WriteOp::QuerySet { id, .. } | WriteOp::QueryDelete { id } => {
             [(QUERY.into(), fold(id))].into()
         }

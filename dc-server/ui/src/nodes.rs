@@ -13,7 +13,7 @@ use answers::{
 };
 use api::catalog::CheckStatus;
 use maud::{Markup, html};
-use topology::{Coordinate, collect::CollectTree};
+use topology::Coordinate;
 
 use crate::{
     api::PageError,
@@ -83,7 +83,7 @@ async fn leader(cx: &Context<'_>, dc: &str, nodes: &[Node]) -> Option<String> {
 async fn places(cx: &Context<'_>, dc: &str) -> BTreeMap<String, Coordinate> {
     let places: Result<Vec<NodeCoordinate>, _> =
         cx.api.measure(dc, Url::new("/v1/coordinate/nodes")).await;
-    places.unwrap_or_default().into_iter().map(|place| (place.node, place.coord)).collect_map()
+    places.unwrap_or_default().into_iter().map(|place| (place.node, place.coord)).collect()
 }
 
 fn millis(time: Duration) -> String {

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use answers::forecast::{FailoverReport, Reason, ShareChange, ShareHistory, TargetShare};
 use maud::{Markup, html};
-use topology::collect::CollectTree;
 
 use crate::{
     document::{Context, table},
@@ -44,7 +43,7 @@ pub(crate) fn section(cx: &Context<'_>, dc: &str, name: &str, report: &FailoverR
         Vec::from_iter(failover::lookups(report).filter(|it| it.caller.answers.lookup.is_empty()));
     let changes = all.iter().flat_map(|it| &it.caller.answers.history).flat_map(|it| &it.changes);
     let targets: BTreeSet<String> =
-        changes.flat_map(|it| &it.shares).map(|it| label(it, name)).collect_set();
+        changes.flat_map(|it| &it.shares).map(|it| label(it, name)).collect();
     let url =
         |minutes: u64| cx.page_of(dc, "services").name(name).with("minutes", &minutes.to_string());
     html! {
@@ -102,7 +101,7 @@ impl<'a> Plot<'a> {
         let changes = self.changes();
         let known_ms = changes.first().map_or(self.history.until_ms, |first| first.time_ms);
         let shares = changes.iter().flat_map(|change| &change.shares);
-        let used: BTreeSet<String> = shares.map(|it| label(it, self.service)).collect_set();
+        let used: BTreeSet<String> = shares.map(|it| label(it, self.service)).collect();
         let (earlier, latest) = changes.split_at(changes.len().saturating_sub(MOVES_SHOWN));
         html! {
             ul.legend {

@@ -11,7 +11,6 @@ use answers::{
     status::{DatacenterStatus, FederationStatus},
 };
 use maud::{Markup, html};
-use topology::collect::CollectTree;
 
 use crate::{
     error_rates::is_high,
@@ -166,7 +165,7 @@ fn failures(situation: &Situation<'_>, dc: &str) -> Vec<String> {
     }
     let local = situation.lookups().filter(|it| it.caller.datacenter.as_str() == dc);
     let unavailable = local.filter(|it| it.caller.outcome == LookupOutcome::Nowhere);
-    let unavailable: BTreeSet<&str> = unavailable.map(|it| it.service).collect_set();
+    let unavailable: BTreeSet<&str> = unavailable.map(|it| it.service).collect();
     if !unavailable.is_empty() {
         lines.push(format!("{} down", subject(&unavailable)));
     }

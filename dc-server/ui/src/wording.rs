@@ -1,7 +1,8 @@
 //! Puts names, numbers and texts of the API into English sentences.
 
+use std::collections::BTreeSet;
+
 use answers::forecast::lookup_name;
-use topology::collect::CollectTree;
 
 /// Names that a sentence lists; more are counted.
 const NAMED_MAX: usize = 3;
@@ -17,13 +18,13 @@ pub(crate) fn enumerate(names: &[&str]) -> String {
 
 /// Lists the distinct names in order, or counts them as in "7 services".
 pub(crate) fn name_or_count<'a>(names: impl IntoIterator<Item = &'a str>, noun: &str) -> String {
-    let names = Vec::from_iter(names.into_iter().collect_set());
+    let names = Vec::from_iter(BTreeSet::from_iter(names));
     if names.len() <= NAMED_MAX { enumerate(&names) } else { count(names.len(), noun) }
 }
 
 /// Writes "the service reports", because a name alone can read as an ordinary noun.
 pub(crate) fn name_services<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
-    let names = Vec::from_iter(names.into_iter().collect_set());
+    let names = Vec::from_iter(BTreeSet::from_iter(names));
     match names.len() {
         1 => format!("the service {}", names[0]),
         2..=NAMED_MAX => format!("the services {}", enumerate(&names)),

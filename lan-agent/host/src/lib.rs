@@ -7,7 +7,7 @@
 //! spans                 the queue of ended spans, for the export of traces
 //! web_pages             what web pages get from the process that serves them
 //! programs              starts other programs without the secrets of the agent
-//! blocking              runs work that blocks on another thread
+//! blocking              runs a long calculation without delaying other tasks
 //! process_limits        open files and file sizes
 //! connection_slots      limits the connections of a listener
 //! connection_activity   notices idle and stalled HTTP connections

@@ -18,7 +18,7 @@ use api::{
 use bytes::Bytes;
 use imbl::OrdMap;
 use serde_json::{Value, value::RawValue};
-use topology::{MemberStatus, PoolMember, collect::CollectTree, msgpack};
+use topology::{MemberStatus, PoolMember, msgpack};
 
 use super::CachedRead;
 use crate::local::state::NodeState;
@@ -46,7 +46,7 @@ impl KnownFailures {
         let names =
             members.iter().filter(is_excluded).map(|it| it.profile.name.as_str().to_lowercase());
         // After a leave, the pool also reports the local node as left.
-        let nodes = names.filter(|name| *name != local_node).collect_set();
+        let nodes = names.filter(|name| *name != local_node).collect();
         let critical = local.critical_checks().by_service_id.clone();
         Self { nodes, me: local_node, critical }
     }

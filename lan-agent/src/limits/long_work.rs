@@ -12,9 +12,11 @@
 use std::{collections::HashMap, hash::Hash, sync::Arc};
 
 use api::rpc::RpcError;
-use host::blocking;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    task::spawn_blocking,
+};
 
 /// Maximum number of waiting requests of a client. More would not be processed within the 10 s that a
 /// request may take.
@@ -64,7 +66,7 @@ impl<C: Eq + Hash + Clone + Send + 'static> LongWork<C> {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, LongWorkError> {
         let turn = self.wait_for_turn(client).await?;
-        let working = blocking::spawn(move || {
+        let working = spawn_blocking(move || {
             let result = work();
             drop(turn);
             result

@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use host::blocking;
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep_until},
+};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
@@ -43,7 +45,7 @@ pub(crate) async fn run(local: &LocalServices, stop: &CancellationToken) {
 /// Saves expired checks, so that they do not pass again after a restart.
 pub(super) async fn save_expired(local: &LocalServices, TickOutcome { expired, .. }: TickOutcome) {
     let Some(store) = local.0.store.clone().filter(|_| !expired.is_empty()) else { return };
-    let saving = blocking::spawn(move || {
+    let saving = spawn_blocking(move || {
         for (check, status) in expired {
             if let Err(error) = store.save(&TTL_STATUSES, &check, &status) {
                 warn!(%check, %error, "could not save the result of an expired TTL check");
@@ -59,7 +61,7 @@ async fn deregister_critical(local: &LocalServices, now: Instant) {
         return;
     }
     let local = local.clone();
-    let removing = blocking::spawn(move || {
+    let removing = spawn_blocking(move || {
         for service in overdue {
             info!(%service, "deregistering a service that has been critical for too long");
             if let Err(error) = local.deregister(&service) {

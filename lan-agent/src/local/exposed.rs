@@ -15,7 +15,7 @@ use api::{
 };
 use axum::http::Uri;
 use serde_json::{Value, json};
-use topology::{collect::CollectTree, hash::short_hash};
+use topology::hash::short_hash;
 use tracing::warn;
 
 use super::state::NodeState;
@@ -74,7 +74,7 @@ impl NodeState {
         exposed.version = self.definitions_version;
         exposed.proxies.retain(|id| self.services.contains_key(id));
         let before = std::mem::take(&mut exposed.listeners);
-        let mut taken: BTreeSet<u16> = before.values().map(|(_, port)| *port).collect_set();
+        let mut taken: BTreeSet<u16> = before.values().map(|(_, port)| *port).collect();
         let proxies = exposed.proxies.iter().filter_map(|id| self.services.get(id));
         let defined = proxies.flat_map(|it| defined_paths(&it.service));
         taken.extend(defined.filter_map(|it| u16::try_from(it["ListenerPort"].as_u64()?).ok()));
@@ -109,7 +109,7 @@ impl NodeState {
                 self.changed.insert(id.clone());
             }
         }
-        let all: BTreeSet<&Text> = before.keys().chain(exposed.listeners.keys()).collect_set();
+        let all: BTreeSet<&Text> = before.keys().chain(exposed.listeners.keys()).collect();
         let moved = all.into_iter().filter(|id| before.get(*id) != exposed.listeners.get(*id));
         moved.filter_map(|id| Some(exposed.route(&self.checks.get(id)?.definition))).collect()
     }

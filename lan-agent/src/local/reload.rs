@@ -6,7 +6,6 @@ use api::{
     catalog::Text,
     definition::{CheckDefinition, ServiceDefinition},
 };
-use topology::collect::CollectTree;
 use tracing::warn;
 
 use super::{
@@ -27,8 +26,8 @@ impl LocalServices {
         let (old_services, old_checks) = self.with(|state| state.ids_from_files());
         let of_services = services.iter().flat_map(|it| &it.checks);
         let checks_left: BTreeSet<Text> =
-            checks.iter().chain(of_services).map(|it| it.id.clone()).collect_set();
-        let services_left: BTreeSet<&Text> = services.iter().map(|it| &it.service.id).collect_set();
+            checks.iter().chain(of_services).map(|it| it.id.clone()).collect();
+        let services_left: BTreeSet<&Text> = services.iter().map(|it| &it.service.id).collect();
         for id in old_services.iter().filter(|id| !services_left.contains(id)) {
             self.remove_file_service(id)?;
         }

@@ -16,7 +16,6 @@ use host::files::{self, saved_file::SavedFile};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use topology::collect::CollectTree;
 
 use super::{
     LocalServices,
@@ -124,7 +123,7 @@ fn results(state: &NodeState) -> BTreeMap<Text, (u64, SavedResult)> {
         let result = SavedResult { status: it.check.status, output };
         (it.check.id.clone(), (probe_hash(&it.definition.probe), result))
     });
-    results.collect_map()
+    results.collect()
 }
 
 fn probe_hash(probe: &Probe) -> u64 {

@@ -24,7 +24,6 @@ use api::{
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use topology::collect::CollectTree;
 
 use super::{
     check_table::{CheckTable, CriticalChecks},
@@ -486,7 +485,7 @@ impl NodeState {
             !after.is_zero() && entry.critical_since.is_some_and(|since| now - since > after)
         };
         let owners = self.checks.all().filter(overdue).map(|it| it.check.service_id.clone());
-        owners.filter(|id| !id.is_empty()).collect_set()
+        owners.filter(|id| !id.is_empty()).collect()
     }
 }
 

@@ -23,7 +23,6 @@ use api::{
     },
     rpc::{Operation, RecordWrite},
 };
-use topology::collect::CollectTree;
 
 use super::{
     rejected::ChangeSubject,
@@ -85,7 +84,7 @@ pub fn compare(state: &mut NodeState, known: Option<&NodeServices>, checks: &[He
             && local.is_none_or(|local| !local.service.represented().eq(known.represented()))
     };
     state.removed_services =
-        services.into_values().filter(is_unknown).map(|it| it.id.clone()).collect_set();
+        services.into_values().filter(is_unknown).map(|it| it.id.clone()).collect();
     compare_checks(state, checks);
 }
 
@@ -105,15 +104,14 @@ fn compare_checks(state: &mut NodeState, known: &[HealthCheck]) {
             && local.is_none_or(|it| fold(&it.check.service_id) != fold(&check.service_id))
             && !state.removed_services.contains(&check.service_id)
     };
-    state.removed_checks =
-        known.into_values().filter(is_unknown).map(|it| it.id.clone()).collect_set();
+    state.removed_checks = known.into_values().filter(is_unknown).map(|it| it.id.clone()).collect();
 }
 
 /// Returns the required requests, ordered by record.
 pub fn plan(state: &NodeState, tokens: &TokenValues) -> Vec<CatalogChange> {
     let mut changes = removals(state, tokens);
     let unsynced: BTreeSet<&Text> =
-        state.unsynced_services.iter().chain(state.checks.unsynced_services()).collect_set();
+        state.unsynced_services.iter().chain(state.checks.unsynced_services()).collect();
     for entry in unsynced.into_iter().filter_map(|id| state.service(id)) {
         let of_service = service_changes(state, tokens, entry);
         if !state.unsynced_services.contains(&entry.service.id) {

@@ -26,10 +26,12 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use certs::link::{ExpectedPeer, LinkEndpoint, LinkRequest, LinkTarget, RequestKind};
 use futures::future::join_all;
-use host::blocking;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep_until, timeout},
+};
 use topology::{
     MemberProfile, NodeName, NodeRole, PoolMember, backoff::Backoff, member::CLUSTER_TAG, msgpack,
 };
@@ -383,7 +385,7 @@ impl KeyUpdater {
     async fn save(&mut self, changed: SavedKeys) {
         self.saved = changed.clone();
         let Some(files) = self.config.files.clone() else { return };
-        let saved = blocking::spawn(move || files.save(&changed)).await;
+        let saved = spawn_blocking(move || files.save(&changed)).await;
         if let Ok(Err(error)) = saved {
             warn!(%error, "could not save the gossip keys; this node asks the servers at its next start");
         }

@@ -40,7 +40,7 @@ use tokio::{
     sync::{Notify, watch},
     time::Instant,
 };
-use topology::{Datacenter, MemberProfile, collect::CollectTree};
+use topology::{Datacenter, MemberProfile};
 use tracing::{Instrument, debug, info, warn};
 
 use super::{
@@ -434,7 +434,7 @@ fn path_states(paths: Vec<PeerPath>) -> BTreeMap<SocketAddr, ServerPath> {
         }
         PathState::Dialing { after: None } => None,
     };
-    paths.into_iter().filter_map(state).collect_map()
+    paths.into_iter().filter_map(state).collect()
 }
 
 /// Fetches full states of the LAN pool over links.

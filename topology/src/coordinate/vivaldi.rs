@@ -8,7 +8,6 @@ use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 use super::{
     Coordinate, CoordinateError, DIMENSIONS, ERROR_MAX, HEIGHT_MIN, SECONDS_MAX, magnitude,
 };
-use crate::collect::CollectTree;
 
 /// Weight of a sample for the error (c_e in the paper).
 const ERROR_WEIGHT: f64 = 0.25;
@@ -129,8 +128,7 @@ impl Vivaldi {
 pub fn embed<K: Ord + Clone>(pairs: &BTreeMap<(K, K), Duration>) -> BTreeMap<K, Coordinate> {
     let mut rng = SmallRng::seed_from_u64(0);
     let ends = pairs.keys().flat_map(|(a, b)| [a, b]);
-    let mut map: BTreeMap<K, Vivaldi> =
-        ends.map(|end| (end.clone(), Vivaldi::default())).collect_map();
+    let mut map: BTreeMap<K, Vivaldi> = ends.map(|end| (end.clone(), Vivaldi::default())).collect();
     let rounds = ROUNDS_MAX.min(SAMPLES_MAX / pairs.len().max(1)).max(1);
     for _ in 0..rounds {
         for ((a, b), rtt) in pairs {
@@ -142,7 +140,7 @@ pub fn embed<K: Ord + Clone>(pairs: &BTreeMap<(K, K), Duration>) -> BTreeMap<K, 
             }
         }
     }
-    map.into_iter().map(|(node, vivaldi)| (node, *vivaldi.coordinate())).collect_map()
+    map.into_iter().map(|(node, vivaldi)| (node, *vivaldi.coordinate())).collect()
 }
 
 /// Returns a unit vector and the length of `vector`. For two nodes at the same position the

@@ -23,14 +23,12 @@ mod status;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    iter,
     net::SocketAddr,
     time::Duration,
 };
 
 pub(crate) use self::removed_datacenters::DroppedMember;
 use crate::{
-    collect::CollectTree,
     member::{MemberStatus, NodeRole, PoolMember},
     name::NodeId,
 };
@@ -198,8 +196,8 @@ impl MemberList {
     /// Creates a list that contains only this node.
     pub(crate) fn new(scope: PoolScope, reap_after: Duration, me: MemberRecord) -> Self {
         let key = scope.key(&me.profile);
-        let owners = iter::once((me.profile.addr, key.clone())).collect_map();
-        let ids = iter::once((me.profile.id, key.clone())).collect_map();
+        let owners = BTreeMap::from([(me.profile.addr, key.clone())]);
+        let ids = BTreeMap::from([(me.profile.id, key.clone())]);
         let servers = (me.profile.role == NodeRole::Server).then(|| key.clone());
         let member = PoolMember { profile: me.profile, status: MemberStatus::Alive };
         let entry = MemberEntry::new(member, me.stamp, ReportedState::Current(MemberStatus::Alive));
@@ -207,10 +205,10 @@ impl MemberList {
             scope,
             own_key: key.clone(),
             reap_after,
-            entries: iter::once((key, entry)).collect_map(),
+            entries: BTreeMap::from([(key, entry)]),
             owners,
             ids,
-            servers: servers.into_iter().collect_set(),
+            servers: servers.into_iter().collect(),
             peers: BTreeMap::new(),
             unknown: BTreeSet::new(),
             rejected: BTreeSet::new(),

@@ -17,9 +17,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 use topology::{
-    Datacenter,
-    collect::CollectTree,
-    duration,
+    Datacenter, duration,
     gossip::{DatacenterRemoval, GossipInput},
 };
 use tracing::{debug, info, warn};
@@ -260,14 +258,14 @@ impl FederationDriver {
             index: *self.state.changes.borrow(),
             local_servers: local_servers
                 .map(|(it, status)| (it.name.clone(), (it.addr, status)))
-                .collect_map(),
+                .collect(),
             datacenters: self.monitor.report(now, &members),
             removals: self.state.removals.load_full(),
             refused_servers: refused.collect(),
             rejections: self.pool.rejections(),
             row_ages: rows
                 .map(|(dc, row)| (dc.clone(), now.saturating_sub(row.received_at)))
-                .collect_map(),
+                .collect(),
             matrix,
         }
     }

@@ -6,7 +6,6 @@ use std::{
 };
 
 use topology::{
-    collect::CollectTree,
     series,
     series::{Counter, Gauge},
 };
@@ -111,7 +110,7 @@ impl GatewayMetrics {
             opened: self.opened.value(),
             to_servers: self.to_servers.value(),
             to_clients: self.to_clients.value(),
-            dropped: dropped.into_iter().filter(|(_, count)| *count > 0).collect_map(),
+            dropped: dropped.into_iter().filter(|(_, count)| *count > 0).collect(),
         }
     }
 }

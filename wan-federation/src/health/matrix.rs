@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, NodeName, collect::CollectTree, drain::DatacenterDrain, hash, msgpack};
+use topology::{Datacenter, NodeName, drain::DatacenterDrain, hash, msgpack};
 
 use crate::health::DatacenterHealth;
 
@@ -128,7 +128,7 @@ impl MatrixRow {
             (cell.dc, MatrixCell { health, rtt: cell.rtt_us.map(Duration::from_micros) })
         };
         let drains = wire.drains.into_iter().filter(DatacenterDrain::is_within_limits).collect();
-        Some((Self(wire.cells.into_iter().map(cell).collect_map()), drains))
+        Some((Self(wire.cells.into_iter().map(cell).collect()), drains))
     }
 
     /// Keeps the earlier round-trip times that have not changed significantly.

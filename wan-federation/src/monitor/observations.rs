@@ -17,10 +17,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use topology::{
-    Datacenter, NodeName, collect::CollectTree, duration, msgpack, primary::Primary,
-    site::VoterLayout,
-};
+use topology::{Datacenter, NodeName, duration, msgpack, primary::Primary, site::VoterLayout};
 
 use super::assignment::ServerKey;
 use crate::{
@@ -143,7 +140,7 @@ impl Observations {
             };
             ((entry.dc, entry.node), seen)
         };
-        let servers = wire.servers.into_iter().map(seen).collect_map();
+        let servers = wire.servers.into_iter().map(seen).collect();
         Some(Self { sequence: wire.turn, is_full: wire.whole, servers })
     }
 }

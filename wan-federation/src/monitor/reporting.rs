@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use topology::{Datacenter, PoolMember, collect::CollectTree};
+use topology::{Datacenter, PoolMember};
 
 use super::{DatacenterMonitor, event_detector::leader};
 use crate::{
@@ -46,7 +46,7 @@ impl DatacenterMonitor {
                 verdict: remote.verdict.clone(),
                 rtt: remote.rtt(),
                 leader: leader(remote).map(|(name, _)| name.clone()),
-                servers: servers.filter_map(server).collect_map(),
+                servers: servers.filter_map(server).collect(),
                 direct: route_status(&remote.limiters.direct),
                 detours: route_status(&remote.limiters.detours),
                 relays: route_status(&remote.limiters.relays),

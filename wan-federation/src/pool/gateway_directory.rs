@@ -10,9 +10,7 @@ use std::{
 };
 
 use certs::link::GatewayRoutes;
-use topology::{
-    Datacenter, MemberProfile, MemberStatus, NodeName, PoolMember, collect::CollectTree, gateway,
-};
+use topology::{Datacenter, MemberProfile, MemberStatus, NodeName, PoolMember, gateway};
 
 use super::seeds;
 
@@ -79,7 +77,7 @@ impl GatewayDirectory {
             let (in_pool, wan) = pool_addr(server)?;
             (in_pool != wan).then(|| (in_pool, (server.clone(), wan)))
         });
-        self.local_servers = behind_gateways.collect_map();
+        self.local_servers = behind_gateways.collect();
     }
 
     /// Returns the local server with this virtual address, even if it is not in the WAN pool yet.
@@ -163,7 +161,7 @@ impl GatewayDirectory {
             members.iter().filter(|it| is_present(it)).filter_map(|it| parse_tag(&it.profile));
         let named = self.own.clone().into_iter().chain(named.flatten());
         let wanted: BTreeSet<String> =
-            named.filter(|it| it.parse::<SocketAddr>().is_err()).take(HOSTS_MAX).collect_set();
+            named.filter(|it| it.parse::<SocketAddr>().is_err()).take(HOSTS_MAX).collect();
         self.hosts.retain(|name, _| wanted.contains(name));
         for name in wanted {
             self.hosts.entry(name).or_default();

@@ -6,9 +6,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::sync::watch;
-use topology::{
-    Datacenter, NodeName, collect::CollectTree, drain::DatacenterDrain, primary::Primary,
-};
+use topology::{Datacenter, NodeName, drain::DatacenterDrain, primary::Primary};
 
 use super::{
     activity::RequestActivity,
@@ -99,7 +97,7 @@ impl RoutingTable {
             health: Some(remote.verdict.health),
             rtt: remote.rtt(),
         };
-        MatrixRow(self.remotes.iter().map(|(dc, remote)| (dc.clone(), cell(remote))).collect_map())
+        MatrixRow(self.remotes.iter().map(|(dc, remote)| (dc.clone(), cell(remote))).collect())
     }
 
     /// Returns the datacenter that was last promoted to the primary one, as other datacenters report.

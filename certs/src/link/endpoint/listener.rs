@@ -2,7 +2,6 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    pin::Pin,
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
@@ -50,12 +49,7 @@ impl Listener {
     /// Accepts connections until the endpoint shuts down; dropping the future closes the endpoint.
     /// `service` handles the requests on all connections, including the connections that this node dialled. It is
     /// passed here because it usually needs the endpoint itself.
-    pub fn serve(self, service: Arc<dyn PeerService>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        // Without the box, every crate that awaits this future would compile its code.
-        Box::pin(self.run(service))
-    }
-
-    async fn run(mut self, service: Arc<dyn PeerService>) {
+    pub async fn serve(mut self, service: Arc<dyn PeerService>) {
         // Cannot fail: only this method sets the service, and it consumes the only listener.
         let _ = self.shared.service.set(Arc::downgrade(&service));
         if let Some(listener) = self.tcp.take() {

@@ -7,7 +7,6 @@ use api::{
     acl_record::{AUTH_METHOD, BINDING_RULE, POLICY, ROLE, TOKEN},
     rpc::import::{Authorship, KEY, NODE, QUERY},
 };
-use topology::collect::CollectTree;
 
 use super::{
     cluster::Cluster,
@@ -30,7 +29,7 @@ impl Authors {
             let changed = found.changed_copies.iter().map(|name| (name, Author::Both));
             let all = names.iter().map(|name| (name, Author::Users)).chain(changed);
             all.map(|((kind, name), author)| ((kind.to_string(), name.to_string()), author))
-                .collect_map()
+                .collect()
         });
         Ok(Self(names))
     }

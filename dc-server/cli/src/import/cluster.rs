@@ -18,7 +18,6 @@ use client::{AgentConnection, ApiRequest, response::ApiResponse};
 use futures::future::try_join_all;
 use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
-use topology::collect::CollectTree;
 
 use super::{
     authors, intentions,
@@ -103,13 +102,13 @@ impl Inventory {
     pub(super) fn align_tokens(&mut self, consul: &Self) {
         let secret = |record: &Record| text(record.json(), "SecretID").to_owned();
         let by_secret: BTreeMap<String, &Record> =
-            consul.records.values().map(|record| (secret(record), record)).collect_map();
+            consul.records.values().map(|record| (secret(record), record)).collect();
         let known = self.records.values().map(|record| {
             let original = by_secret.get(&secret(record)).copied();
             let is_alias = |it: &&Record| it.id != record.id && it.is_same_token(record);
             original.filter(is_alias).unwrap_or(record).clone()
         });
-        self.records = Arc::new(known.map(|record| (record.id.clone(), record)).collect_map());
+        self.records = Arc::new(known.map(|record| (record.id.clone(), record)).collect());
     }
 }
 
@@ -256,7 +255,7 @@ impl Cluster {
         });
         let shares = try_join_all(shares).await;
         let shares = shares.with_context(|| format!("cannot read from {}", self.name))?;
-        let responses: BTreeMap<usize, ApiResponse> = shares.into_iter().flatten().collect_map();
+        let responses: BTreeMap<usize, ApiResponse> = shares.into_iter().flatten().collect();
         Ok(responses.into_values().collect())
     }
 
@@ -283,7 +282,7 @@ impl Cluster {
                 |service| json!({ "Service": { "Verb": "set", "Node": node, "Service": service } }),
             ));
         }
-        let names: BTreeSet<String> = names.iter().map(|name| name.to_lowercase()).collect_set();
+        let names: BTreeSet<String> = names.iter().map(|name| name.to_lowercase()).collect();
         let checks = checks.iter().filter(|it| names.contains(&text(it, "Node").to_lowercase()));
         operations
             .extend(checks.map(|check| json!({ "Check": { "Verb": "set", "Check": check } })));

@@ -16,7 +16,6 @@ use client::{AgentConnection, ApiRequest};
 use futures::{StreamExt, stream::FuturesUnordered};
 use host::log::escape::escape;
 use tokio::time::{Instant, sleep, sleep_until};
-use topology::collect::CollectTree;
 
 use super::{
     cluster::RESPONSE_TIMEOUT,
@@ -124,8 +123,7 @@ async fn follow(
     interrupt: &mut Interrupt,
 ) -> anyhow::Result<()> {
     let mut watches: FuturesUnordered<_> = watches.into_iter().map(Watch::changed).collect();
-    let records =
-        first.kinds.iter().flat_map(|(kind, it)| report::problems(*kind, it)).collect_set();
+    let records = first.kinds.iter().flat_map(|(kind, it)| report::problems(*kind, it)).collect();
     let mut messages = Messages { records, problem: None };
     // A record may depend on one that was written after it, so each change repeats the kinds that have failed.
     let failures = first.kinds.iter().filter(|(_, report)| !report.failed.is_empty());

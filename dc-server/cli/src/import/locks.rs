@@ -14,7 +14,6 @@ use api::{
     rpc::import::{ImportRequest, ImportedLocks, ImportedSession},
 };
 use state::consul_snapshot::SessionRecord;
-use topology::collect::CollectTree;
 
 use super::{
     cluster::Cluster,
@@ -102,7 +101,7 @@ impl Locks {
         let delays = sessions.iter().map(|session| session.definition.lock_delay_ms);
         self.delay_ms = delays.fold(self.delay_ms.max(DEFAULT_DELAY_MS), u64::max);
         let mut sessions: BTreeMap<Text, _> =
-            sessions.into_iter().map(|session| (session.id.clone(), session)).collect_map();
+            sessions.into_iter().map(|session| (session.id.clone(), session)).collect();
         let mut delays: Vec<_> =
             self.deleted.iter().map(|key| (key.clone(), self.delay_ms)).collect();
         let mut counts = BTreeMap::new();
@@ -123,7 +122,7 @@ impl Locks {
 }
 
 async fn session_ids(cluster: &mut Cluster) -> anyhow::Result<BTreeSet<String>> {
-    Ok(cluster.items(SESSIONS).await?.iter().map(|it| text(it, "ID").to_owned()).collect_set())
+    Ok(cluster.items(SESSIONS).await?.iter().map(|it| text(it, "ID").to_owned()).collect())
 }
 
 #[cfg(test)]

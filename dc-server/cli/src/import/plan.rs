@@ -1,8 +1,6 @@
 //! The changes that make the records of Causeway equal to those of Consul.
 
-use std::collections::BTreeMap;
-
-use topology::collect::CollectTree;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     authors::Authors,
@@ -56,8 +54,8 @@ impl<'a> Plan<'a> {
                 Decision::Nothing => plan.kept.push((Difference::Locked, record.name().into())),
             }
         }
-        let wanted_names =
-            plan.changes.iter().filter_map(|it| it.record.unique_name(kind)).collect_set();
+        let wanted_names: BTreeSet<_> =
+            plan.changes.iter().filter_map(|it| it.record.unique_name(kind)).collect();
         for Change { record, .. } in &plan.changes {
             let Some(old) = causeway.get(&record.id) else { continue };
             let old_name = old

@@ -7,7 +7,6 @@ use anyhow::{Context, bail, ensure};
 use api::{acl_record::GLOBAL_MANAGEMENT_ID, config_entry::UNUSED_KINDS};
 use hyper::StatusCode;
 use serde_json::Value;
-use topology::collect::CollectTree;
 
 use super::{
     cluster::Cluster,
@@ -128,7 +127,7 @@ impl Preflight {
             .filter(|it| it["Status"] == ALIVE && text(&it["Tags"], "dc") == self.datacenter)
             .map(|member| text(member, "Name").to_owned());
         let servers = [servers(consul, "Node").await?, servers(causeway, "Node").await?].concat();
-        Ok(members.chain(servers).map(|name| name.to_lowercase()).collect_set())
+        Ok(members.chain(servers).map(|name| name.to_lowercase()).collect())
     }
 }
 

@@ -1,7 +1,8 @@
 //! Output of the command. It names every record that is changed, kept or left out.
 
+use std::collections::BTreeSet;
+
 use host::log::escape::escape;
-use topology::collect::CollectTree;
 
 use super::{
     decision::Difference,
@@ -46,7 +47,7 @@ pub(super) fn summary(result: &TransferResult, notes: &[String], mode: TransferM
         TransferMode::Write => ["Written", "Deleted"],
         TransferMode::DryRun => ["To write", "To delete"],
     };
-    let count = |names: &[String]| names.iter().collect_set().len().to_string();
+    let count = |names: &[String]| names.iter().collect::<BTreeSet<_>>().len().to_string();
     let columns: [Column<'_, Row<'_>>; 5] = [
         ("", &|(kind, _)| capitalized(kind.names().1)),
         ("In Consul", &|(_, it)| it.counts[0].to_string()),

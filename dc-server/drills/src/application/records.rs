@@ -12,8 +12,6 @@ use std::{
     time::Duration,
 };
 
-use topology::collect::CollectTree;
-
 use super::outage::{Attempt, AttemptResult};
 
 /// The first three digits.
@@ -57,7 +55,7 @@ pub(super) fn count(text: &str) -> RecordCounts {
 
 /// Returns the first number of a series without any of the `used` numbers. The search begins at a random one.
 pub(super) fn unused_series(used: impl Iterator<Item = u32>, random: u64) -> Option<u32> {
-    let used: BTreeSet<u32> = used.map(|number| number / SERIES_LEN).collect_set();
+    let used: BTreeSet<u32> = used.map(|number| number / SERIES_LEN).collect();
     let candidates = SERIES.cycle().skip(random as usize % SERIES.len()).take(SERIES.len());
     candidates.into_iter().find(|series| !used.contains(series)).map(|series| series * SERIES_LEN)
 }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use answers::kv::KvEntry;
-use topology::{Datacenter, NodeRole, collect::CollectTree};
+use topology::{Datacenter, NodeRole};
 
 use crate::drill::{
     history::{DrillHistory, OperationKind, OperationOutcome, RecordedOperation, stored_text},
@@ -86,12 +86,11 @@ pub fn check(history: &DrillHistory) -> WriteAudit {
             continue;
         };
         let stored: BTreeMap<&str, &KvEntry> =
-            stored.iter().map(|stored_key| (stored_key.key.as_str(), stored_key)).collect_map();
+            stored.iter().map(|stored_key| (stored_key.key.as_str(), stored_key)).collect();
         let operations = history.operations.iter().filter(|op| op.to == *dc);
         check_own_keys(&mut audit, operations.filter(not_erased), &stored);
     }
-    let erased: BTreeSet<String> =
-        erased.iter().map(|(dc, key)| format!("{dc}: {key}")).collect_set();
+    let erased: BTreeSet<String> = erased.iter().map(|(dc, key)| format!("{dc}: {key}")).collect();
     for (key, calls) in history.shared_keys.iter().filter(|(key, _)| !erased.contains(*key)) {
         audit.shared_keys += 1;
         if let Err(violation) = linearizable::check(key, calls) {

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use topology::{Datacenter, collect::CollectTree, link::LinkQuality};
+use topology::{Datacenter, link::LinkQuality};
 
 use crate::{
     drill::{
@@ -98,7 +98,7 @@ pub fn of_link_fault(
     let datacenters = |labels: &BTreeSet<String>| -> BTreeSet<Datacenter> {
         let is_affected =
             |dc: &Datacenter| labels.iter().any(|label| datacenter_of(label) == dc.as_str());
-        inventory.keys().filter(|dc| is_affected(dc)).cloned().collect_set()
+        inventory.keys().filter(|dc| is_affected(dc)).cloned().collect()
     };
     let senders = datacenters(from);
     let receivers = datacenters(to);

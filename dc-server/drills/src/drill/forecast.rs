@@ -8,7 +8,7 @@ use std::{
 
 use answers::forecast::{Answers, FailoverReport};
 use serde_json::json;
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 
 use super::history::{Prediction, Predictions, RecordedForecast};
 
@@ -34,7 +34,7 @@ impl ForecastTarget {
     fn answering(&self, answers: &Answers) -> BTreeSet<String> {
         let drained = answers.drained.as_ref().map_or(&[][..], |drained| &drained.instances);
         let groups = if self.is_drained { drained } else { &answers.then };
-        groups.iter().map(|group| group.datacenter.to_string()).collect_set()
+        groups.iter().map(|group| group.datacenter.to_string()).collect()
     }
 }
 

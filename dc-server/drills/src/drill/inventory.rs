@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use topology::{NodeRole, collect::CollectTree, plan::PlannedFailover};
+use topology::{NodeRole, plan::PlannedFailover};
 
 use crate::{
     drill::{
@@ -55,8 +55,8 @@ pub fn targets(layout: &FederationLayout) -> DrillTargets {
         agents: agents.collect(),
         indirect: Vec::new(),
         stretched: layout.datacenters().into_iter().filter(|dc| layout.has_sites(dc)).collect(),
-        services: services.collect_map(),
-        instances: instances.collect_map(),
+        services: services.collect(),
+        instances: instances.collect(),
         routes: layout.routes(),
         called_by_dns: layout.has_callers.then(|| called_by_dns.collect()),
     }
@@ -81,7 +81,7 @@ pub async fn inventory(http: &HttpClient, layout: &FederationLayout) -> Federati
             clients: names(NodeRole::Client),
             gateways: gateways.collect(),
             instances: instances.map(|instance| instance.name.to_string()).collect(),
-            proxies: proxies.map(|it| (it.name.to_string(), it.agent.to_string())).collect_map(),
+            proxies: proxies.map(|it| (it.name.to_string(), it.agent.to_string())).collect(),
             ..DatacenterInventory::default()
         };
         inventory.insert(dc, members);

@@ -12,7 +12,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 
 use crate::drill::history::{
     AgentEndpoint, HealthObservation, LockHolding, LookupMethod, OperationKind, OperationOutcome,
@@ -71,8 +71,7 @@ struct LockStatus {
 
 impl LiveStatus {
     pub fn new(datacenters: &[Datacenter]) -> Self {
-        let counts =
-            datacenters.iter().map(|dc| (dc.clone(), RequestCounts::default())).collect_map();
+        let counts = datacenters.iter().map(|dc| (dc.clone(), RequestCounts::default())).collect();
         Self { counts, ..Self::default() }
     }
 

@@ -15,7 +15,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, sleep},
 };
-use topology::{Datacenter, NodeRole, collect::CollectTree};
+use topology::{Datacenter, NodeRole};
 
 use crate::{
     drill::{
@@ -164,7 +164,7 @@ pub async fn registered_instances(
 ) -> Option<BTreeSet<String>> {
     let path = format!("/v1/catalog/service/{TEST_SERVICE}?consistent&dc={dc}");
     let instances: Vec<CatalogEntry> = first_answer(http, agents, &path, within).await?;
-    Some(instances.into_iter().map(|instance| instance.id).collect_set())
+    Some(instances.into_iter().map(|instance| instance.id).collect())
 }
 
 /// Returns the first response of any agent; an empty list for status 404.

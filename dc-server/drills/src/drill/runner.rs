@@ -13,7 +13,7 @@ mod wait;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep_until};
-use topology::{Datacenter, collect::CollectTree, link::LinkQuality};
+use topology::{Datacenter, link::LinkQuality};
 
 use self::wait::WaitCondition;
 use crate::{
@@ -217,7 +217,7 @@ impl DrillRunner<'_> {
                 let of = |nodes: &NodeSelector| {
                     inventory.get(&nodes.dc).map(|members| nodes.select(members))
                 };
-                nodes.iter().filter_map(of).flatten().collect_set()
+                nodes.iter().filter_map(of).flatten().collect()
             };
         let kind = fault.kind();
         let what = fault.to_string();
@@ -298,7 +298,7 @@ impl DrillRunner<'_> {
 
     /// Returns the nodes that currently do not respond.
     fn unresponsive_nodes(&self) -> BTreeSet<String> {
-        self.active_faults().flat_map(|fault| &fault.affected.unresponsive).cloned().collect_set()
+        self.active_faults().flat_map(|fault| &fault.affected.unresponsive).cloned().collect()
     }
 
     /// Applies a link fault and leaves it in place, after repeating it if it flaps.
@@ -331,7 +331,7 @@ impl DrillRunner<'_> {
     /// Applies the cut links also to requests from clients to service instances.
     fn update_client_links(&self, now: Option<&InjectedFault>) {
         let cut_links = self.active_faults().chain(now).flat_map(|fault| &fault.affected.cut_links);
-        self.live.set_cut_links(cut_links.cloned().collect_set());
+        self.live.set_cut_links(cut_links.cloned().collect());
     }
 
     /// Clears a fault. After a link fault, restores the links of other active link faults.

@@ -41,7 +41,6 @@ use std::{
 
 use topology::{
     Datacenter,
-    collect::CollectTree,
     document::{self, DocumentError, DocumentSection},
     plan::{self, INSTANCES_MAX, TopologyPlan},
 };
@@ -313,7 +312,7 @@ impl DrillScript {
                 return Err(root.error("step", reason));
             }
             let targets = match (root.flag("each_site")?, context.plan.stretched()) {
-                (true, Some(stretched)) => stretched.sites.iter().collect_set(),
+                (true, Some(stretched)) => stretched.sites.iter().collect(),
                 (true, None) => {
                     return Err(
                         root.error("each_site", "the plan has no sites: use the plan global")

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 
 use crate::{
     VERSION,
@@ -311,7 +311,7 @@ fn health_decisions(history: &DrillHistory) -> Vec<(Duration, String, String)> {
 /// target.
 fn verdicts(history: &DrillHistory) -> Vec<HealthSpan> {
     let affected: BTreeSet<&String> =
-        history.faults.iter().flat_map(|fault| &fault.affected.nodes).collect_set();
+        history.faults.iter().flat_map(|fault| &fault.affected.nodes).collect();
     let mut verdicts = Vec::new();
     for by in &history.datacenters {
         let servers = history.observations.iter().filter(|observation| observation.by == *by);

@@ -15,7 +15,6 @@ use std::{
 };
 
 use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
-use topology::collect::CollectTree;
 
 use crate::processes::{error::ProcessesError, layout::FederationLayout, run_dir};
 
@@ -115,7 +114,7 @@ impl ComposeProject {
         let listed = listed.lines().filter_map(|line| line.split_once(' '));
         self.containers = listed
             .map(|(id, service)| (service.to_owned(), NodeContainer(id.to_owned())))
-            .collect_map();
+            .collect();
         self.connect_wan().await
     }
 
@@ -175,7 +174,7 @@ async fn remove_stale() -> io::Result<()> {
         .filter_map(|line| line.split_once(' '))
         .filter(|(name, dir)| name.starts_with(run_dir::PREFIX) && is_gone(Path::new(dir)))
         .map(|(name, _)| name)
-        .collect_set();
+        .collect();
     for name in stale {
         let label = format!("label=com.docker.compose.project={name}");
         for (list, remove) in CLEANUP_COMMANDS {

@@ -14,7 +14,7 @@ use answers::drain::DrainAnswer;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 
 use crate::demo_service::faults::{FAULTS_PATH, FaultChange, caller_path};
 use crate::http_client::{HttpClient, ensure_success};
@@ -45,7 +45,7 @@ pub struct ResourceUsage {
 impl LocalFederation {
     /// Returns the labels of all processes, including stopped ones.
     pub fn labels(&self) -> BTreeSet<String> {
-        self.processes.iter().map(|managed| managed.program.label.clone()).collect_set()
+        self.processes.iter().map(|managed| managed.program.label.clone()).collect()
     }
 
     /// Sends SIGKILL to these, all at once. Stopped ones are ignored.
@@ -79,7 +79,7 @@ impl LocalFederation {
     pub fn outdated(&self, labels: &BTreeSet<String>) -> BTreeSet<String> {
         let outdated = self.processes.iter().filter(|managed| managed.outdated);
         let outdated = outdated.map(|managed| &managed.program.label);
-        outdated.filter(|label| labels.contains(*label)).cloned().collect_set()
+        outdated.filter(|label| labels.contains(*label)).cloned().collect()
     }
 
     /// Restarts these one by one, each after all nodes are ready.
@@ -194,7 +194,7 @@ impl LocalFederation {
 
     pub(super) fn datacenters_of(&self, labels: &BTreeSet<String>) -> BTreeSet<Datacenter> {
         let nodes = self.layout.nodes.iter().filter(|node| labels.contains(&node.label()));
-        nodes.map(|node| node.dc.clone()).collect_set()
+        nodes.map(|node| node.dc.clone()).collect()
     }
 
     /// Sends a request about a datacenter to an agent of another one.
@@ -265,7 +265,7 @@ impl LocalFederation {
             // Not available if the process has just exited or belongs to another user.
             Some((managed.program.label.clone(), read_usage(process.id().await?)?))
         });
-        futures::future::join_all(usages).await.into_iter().flatten().collect_map()
+        futures::future::join_all(usages).await.into_iter().flatten().collect()
     }
 
     /// Applies an operation to each running process, in parallel.

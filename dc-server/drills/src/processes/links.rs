@@ -5,7 +5,7 @@ use std::{
     net::Ipv4Addr,
 };
 
-use topology::{NodeRole, Site, collect::CollectTree, link::LinkQuality, plan::PlannedLinks};
+use topology::{NodeRole, Site, link::LinkQuality, plan::PlannedLinks};
 
 use crate::processes::{
     LocalFederation, Platform, RelayScope,
@@ -47,7 +47,7 @@ impl NodeLinks {
         let locations = nodes.chain(gateways);
         let locations = locations
             .map(|(label, place, ip)| (label, NodeLocation { place: place.clone(), ip }))
-            .collect_map();
+            .collect();
         let relay = PacketRelay::bind(&relayed_hosts(layout, relayed), SEED)
             .map_err(|source| ProcessesError::Relay { source })?;
         let links = Self { relay, locations, planned };

@@ -9,7 +9,6 @@ use api::catalog::CheckStatus;
 use futures::{StreamExt, TryStreamExt, stream};
 use topology::{
     MemberStatus, NodeRole,
-    collect::CollectTree,
     plan::{PlannedFailover, PlannedService},
 };
 
@@ -65,7 +64,7 @@ async fn check_node(
     node: &NodeLayout,
 ) -> Result<(), String> {
     let lan = layout.datacenter(&node.dc).map(|other| other.name.to_string());
-    check_members(client, node, "/v1/agent/members", lan.collect_set()).await?;
+    check_members(client, node, "/v1/agent/members", lan.collect()).await?;
     // Checked after the members, because an agent that knows no server yet would log an error.
     match knows_leader(client, node).await {
         None => return Err(no_answer(node)),

@@ -35,7 +35,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
-use topology::{collect::CollectTree, link::LinkQuality};
+use topology::link::LinkQuality;
 use tracing::debug;
 use wan_federation::gateway::socket::{self, BufferPool, DatagramBatch, GatewaySocket};
 
@@ -135,7 +135,7 @@ impl PacketRelay {
         }
         let tasks = CancellationToken::new();
         let shared = Arc::new(RelayState {
-            advertised: hosts.iter().map(|host| (host.bound, host.advertised)).collect_map(),
+            advertised: hosts.iter().map(|host| (host.bound, host.advertised)).collect(),
             listeners,
             sockets: Mutex::new(sockets.clone()),
             in_flight: Mutex::default(),

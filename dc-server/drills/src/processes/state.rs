@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, fs, io, path::Path};
 
 use serde::{Deserialize, Serialize};
-use topology::collect::CollectTree;
 
 use crate::processes::{
     credentials::{new_gossip_key, replace_file},
@@ -32,7 +31,7 @@ impl RunState {
             previous.map_or_else(new_gossip_key, |previous| previous.gossip_key.clone());
         let nodes = layout.nodes.iter().map(|node| (node.label(), node.role.to_string()));
         let gateways = layout.gateways.iter().map(|it| (it.label(), "gateway".to_owned()));
-        let nodes = nodes.chain(gateways).collect_map();
+        let nodes = nodes.chain(gateways).collect();
         Self { process: std::process::id(), block, gossip_key, nodes }
     }
 

@@ -3,8 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use topology::collect::CollectTree;
-
 use crate::report::{DrillReport, RequestSeries};
 
 /// Bucket lengths, in seconds.
@@ -109,7 +107,7 @@ fn weighted_median(mut values: Vec<(f64, f64)>) -> Option<f64> {
 impl DrillReport {
     /// Returns the target datacenters.
     pub(super) fn datacenters(&self) -> Vec<&str> {
-        let all: BTreeSet<&str> = self.series.iter().map(|series| series.dc.as_str()).collect_set();
+        let all: BTreeSet<&str> = self.series.iter().map(|series| series.dc.as_str()).collect();
         all.into_iter().collect()
     }
 

@@ -9,7 +9,6 @@ mod table;
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use topology::collect::CollectTree;
 
 use crate::report::{DrillReport, figures};
 
@@ -169,12 +168,12 @@ fn limit_changes(before: &[&DrillReport], after: &[&DrillReport]) -> Vec<LimitCh
 }
 
 fn figure_changes(before: &[&DrillReport], after: &[&DrillReport]) -> Vec<FigureChange> {
-    let medians = |runs: &[&DrillReport]| {
+    let medians = |runs: &[&DrillReport]| -> BTreeMap<String, f64> {
         let mut values: BTreeMap<String, Vec<f64>> = BTreeMap::new();
         for (name, value) in runs.iter().flat_map(|run| &run.figures) {
             values.entry(name.clone()).or_default().push(*value);
         }
-        values.into_iter().map(|(name, all)| (name, median(all))).collect_map()
+        values.into_iter().map(|(name, all)| (name, median(all))).collect()
     };
     let before = medians(before);
     let after = medians(after);

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 
 use serde::Deserialize;
 use serde_json::Value;
-use topology::{NodeId, NodeName, collect::CollectTree};
+use topology::{NodeId, NodeName};
 use uuid::Uuid;
 
 const EXAMPLE: &str = r#"[{"id": "...", "address": "10.0.0.1:8300", "non_voter": false}]"#;
@@ -49,8 +49,8 @@ pub(super) fn parse(text: &[u8], me: NodeId) -> Result<Vec<Peer>, String> {
     if !peers.iter().any(|peer| peer.voter) {
         return Err("at least one server has to vote".to_owned());
     }
-    let ids: BTreeSet<u64> = peers.iter().map(|peer| peer.id).collect_set();
-    let addresses: BTreeSet<SocketAddr> = peers.iter().map(|peer| peer.addr).collect_set();
+    let ids: BTreeSet<u64> = peers.iter().map(|peer| peer.id).collect();
+    let addresses: BTreeSet<SocketAddr> = peers.iter().map(|peer| peer.addr).collect();
     if ids.len() < peers.len() || addresses.len() < peers.len() {
         return Err("it contains an ID or an address twice".to_owned());
     }

@@ -27,7 +27,7 @@ use std::{
 
 use raft::protocol::RaftNode;
 use state::autopilot::AutopilotSettings;
-use topology::{MemberStatus, PoolMember, collect::CollectTree, member::servers_by_id};
+use topology::{MemberStatus, PoolMember, member::servers_by_id};
 
 use self::health::{ClusterHealth, ServerHealth};
 
@@ -295,7 +295,7 @@ pub fn lan_servers<'a>(
         };
         Some((id, server))
     };
-    servers_by_id(members).into_iter().filter_map(candidate).collect_map()
+    servers_by_id(members).into_iter().filter_map(candidate).collect()
 }
 
 /// Adds servers from `before` that were removed from the LAN pool but are still listed elsewhere.

@@ -18,7 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use topology::{
     MemberStatus,
-    collect::CollectTree,
     site::{self, SITES_MIN},
 };
 
@@ -63,14 +62,14 @@ pub fn plan(me: u64, expect: usize, pool: &BTreeMap<u64, LanServer>) -> Bootstra
     let voters = if has_sites {
         voters_in_sites(&Vec::from_iter(candidates()), expect)
     } else {
-        Ok(candidates().map(|server| server.id).take(expect).collect_set())
+        Ok(candidates().map(|server| server.id).take(expect).collect())
     };
     let voters: BTreeSet<u64> = match voters {
         Ok(voters) => voters,
         Err(reason) => return BootstrapStep::WaitForSites { reason },
     };
     let others = candidates().map(|server| server.id).filter(|id| !voters.contains(id));
-    let servers = voters.iter().copied().chain(others).take(expect).collect_set();
+    let servers = voters.iter().copied().chain(others).take(expect).collect();
     match proposers.iter().map(|server| &server.id).find(|id| voters.contains(id)) {
         Some(first) if *first == me => BootstrapStep::Initiate { servers, voters },
         Some(first) => BootstrapStep::Follow { initiator: *first },
@@ -98,7 +97,7 @@ fn voters_in_sites(servers: &[&LanServer], expect: usize) -> Result<BTreeSet<u64
     };
     sites::at_most(&Vec::from_iter(servers.iter().map(spare)), expect).ok_or_else(|| {
         let sites = servers.iter().filter_map(|server| server.node.site.clone());
-        site::too_few(&sites.collect_set()).unwrap_or_default()
+        site::too_few(&sites.collect()).unwrap_or_default()
     })
 }
 

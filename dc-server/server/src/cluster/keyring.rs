@@ -23,7 +23,7 @@ use lan_agent::pool::gossip_keys::{
 use raft::{Raft, ReadConsistency};
 use state::{ApplyResult, LogCommand, WriteOp, gossip_keys::GossipKeys};
 use tokio::time::{Instant, sleep, timeout_at};
-use topology::{PoolMember, collect::CollectTree};
+use topology::PoolMember;
 use tracing::{info, warn};
 
 use self::change::{KeyChangeError, nodes_behind, plan};
@@ -245,8 +245,8 @@ fn pool_keys(keys: &GossipKeys, dc: &str, segment: &str, members: &[PoolMember])
         wan: false,
         datacenter: dc.to_owned(),
         segment: segment.to_owned(),
-        keys: keys.keys().iter().map(|it| (text(&it.key), count(it.since))).collect_map(),
-        primary_keys: primary.into_iter().collect_map(),
+        keys: keys.keys().iter().map(|it| (text(&it.key), count(it.since))).collect(),
+        primary_keys: primary.into_iter().collect(),
         num_nodes: indexes.len(),
     }
 }

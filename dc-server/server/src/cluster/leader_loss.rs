@@ -3,7 +3,10 @@
 //! An election takes about a second, and a new cluster waits for its servers. Therefore only a longer
 //! time without a leader is reported. [`raft`] logs each change of the leader.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use api::ordered_watch::OrderedReceiver;
 use lan_agent::{
@@ -13,7 +16,7 @@ use lan_agent::{
 use raft::Raft;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use topology::{NodeName, NodeRole, PoolMember, collect::CollectTree, site};
+use topology::{NodeName, NodeRole, PoolMember, site};
 use tracing::{info, warn};
 
 /// Replaces [`REPORTED_AFTER`] while this server has not known a leader yet: the others may be
@@ -57,7 +60,8 @@ pub async fn run(
                 Err(_) => {
                     is_reported = true;
                     let voters = raft.servers().into_iter().filter(|server| server.voter);
-                    let voters = voters.map(|server| (server.id, server.name)).collect_map();
+                    let voters: BTreeMap<_, _> =
+                        voters.map(|server| (server.id, server.name)).collect();
                     let reason = reason(me, &voters, &pool.members(), expect, port);
                     let elapsed = Instant::now().saturating_duration_since(since).as_secs();
                     warn!(
@@ -92,7 +96,8 @@ fn reason(
     match (voters.len(), down.len()) {
         (0, _) => match expect {
             Some(expect) => {
-                let sites = servers.clone().filter_map(|it| it.profile.site()).collect_set();
+                let sites: BTreeSet<_> =
+                    servers.clone().filter_map(|it| it.profile.site()).collect();
                 let joined = servers.count();
                 if joined < expect {
                     return format!(

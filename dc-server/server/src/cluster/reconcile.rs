@@ -32,7 +32,7 @@ use state::{
     WriteOp,
     catalog::{Catalog, CatalogHost},
 };
-use topology::{MemberProfile, MemberStatus, NodeName, NodeRole, PoolMember, collect::CollectTree};
+use topology::{MemberProfile, MemberStatus, NodeName, NodeRole, PoolMember};
 
 /// Interval of regular runs, which repair external changes of the catalog.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
@@ -189,8 +189,7 @@ fn own_service(profile: &MemberProfile) -> Option<CatalogService> {
         ("version", CONSUL_VERSION),
         (CAUSEWAY_VERSION_KEY, profile.version.as_str()),
     ];
-    let meta: StrMap =
-        meta.into_iter().map(|(name, value)| (name.into(), value.into())).collect_map();
+    let meta: StrMap = meta.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     let id = CONSUL_SERVICE.into();
     let name = CONSUL_SERVICE.into();
     Some(CatalogService { id, name, port: link.port(), meta, ..CatalogService::default() })

@@ -21,7 +21,7 @@ use state::{
     tombstone_reaper::{GRANULARITY, TombstoneReaper},
 };
 use tokio::time::{Instant, timeout};
-use topology::{Datacenter, MemberStatus, NodeName, PoolMember, collect::CollectTree};
+use topology::{Datacenter, MemberStatus, NodeName, PoolMember};
 use tracing::{debug, info, warn};
 use uuid::Uuid;
 use wan_federation::Federation;
@@ -308,7 +308,7 @@ impl LeaderTasks {
                 _ => autopilot::plan(self.config.autopilot.settings(&state), leader, peers, pool),
             };
             let drained = state.drains().all().filter(|drain| drain.empties_site());
-            (change, drained.map(|drain| drain.datacenter.clone()).collect_set())
+            (change, drained.map(|drain| drain.datacenter.clone()).collect())
         };
         if let Some(change) = change {
             info!(?change, "changing the Raft membership");
@@ -336,7 +336,7 @@ impl LeaderTasks {
         self.violation = violation;
         let servers = self.raft.servers();
         let lacking = sites::lacking_site(&servers, &self.pool.members());
-        let lacking: BTreeSet<NodeName> = lacking.iter().map(|it| it.name.clone()).collect_set();
+        let lacking: BTreeSet<NodeName> = lacking.iter().map(|it| it.name.clone()).collect();
         for server in lacking.difference(&self.lacking_site) {
             warn!(%server, "server cannot become a voter, because it has no site: set site and restart it");
         }
@@ -433,7 +433,7 @@ impl LeaderTasks {
             return self.report_delay(&server, reason);
         }
         let initial = pool.values().filter(|server| voters.contains(&server.id));
-        let servers = initial.map(|server| (server.id, server.node.clone())).collect_map();
+        let servers = initial.map(|server| (server.id, server.node.clone())).collect();
         info!(servers = voters.len(), "bootstrapping a new Raft cluster");
         let _retry_later = attempt("bootstrap", self.raft.bootstrap(servers)).await;
     }

@@ -23,7 +23,7 @@ use api::{
 use bytes::Bytes;
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use tokio::time::{Duration, Instant, sleep, sleep_until, timeout_at};
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 use wan_federation::{DatacenterHealth, Federation};
 
 use super::{Dispatcher, route::Origin};
@@ -235,11 +235,11 @@ impl UnionParts {
     }
 
     fn indexes(&self) -> BTreeMap<Datacenter, u64> {
-        self.0.iter().map(|(part, _)| (part.dc.clone(), part.index)).collect_map()
+        self.0.iter().map(|(part, _)| (part.dc.clone(), part.index)).collect()
     }
 
     fn health_by_datacenter(&self) -> BTreeMap<Datacenter, String> {
-        self.0.iter().map(|(part, _)| (part.dc.clone(), part.status.clone())).collect_map()
+        self.0.iter().map(|(part, _)| (part.dc.clone(), part.status.clone())).collect()
     }
 
     /// Merges the parts into one answer. Fails if no datacenter answered.

@@ -3,7 +3,7 @@
 //! clients; the contacted server combines the forecasts. A datacenter that is marked as lost and
 //! does not answer is added to the report's list of lost datacenters.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use answers::forecast::{FailoverReport, UnreachableDatacenter};
 use api::{
@@ -18,7 +18,7 @@ use bytes::Bytes;
 use host::blocking::in_place;
 use serde::Serialize;
 use tokio::time::Instant;
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 use wan_federation::{DatacenterHealth, Federation};
 
 use crate::{
@@ -233,12 +233,12 @@ impl FailoverRequests {
         lost: &[Datacenter],
         others: &[Datacenter],
     ) -> Result<(), RpcError> {
-        let known = others
+        let known: BTreeSet<_> = others
             .iter()
             .chain([&self.context.home])
             .cloned()
             .chain(self.absent_drained_datacenters())
-            .collect_set();
+            .collect();
         let Some(unknown) = lost.iter().find(|dc| !known.contains(*dc)) else { return Ok(()) };
         if let Some((dc, _)) =
             self.context.sites().iter().find(|(_, sites)| sites.contains(unknown))

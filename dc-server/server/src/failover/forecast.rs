@@ -20,7 +20,7 @@ use api::{
     rpc::RpcError,
 };
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, collect::CollectTree, letter_case::is_same_name};
+use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
     decision::{Decision, decide},
@@ -168,7 +168,7 @@ impl ServiceForecast {
 fn places(answers: &Answers) -> [BTreeSet<&Datacenter>; 3] {
     let drained = answers.drained.as_ref().map_or(&[][..], |it| &it.instances);
     [&*answers.now, &answers.then, drained]
-        .map(|all| all.iter().map(|it| &it.datacenter).collect_set())
+        .map(|all| all.iter().map(|it| &it.datacenter).collect::<BTreeSet<_>>())
 }
 
 struct Views<'a> {

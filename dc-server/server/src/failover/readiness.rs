@@ -33,9 +33,7 @@ use answers::{
 use api::catalog::Text;
 use serde::Serialize;
 use state::catalog::FoldedKey;
-use topology::{
-    Datacenter, collect::CollectTree, drain::AcceptedFinding, duration, letter_case::is_same_name,
-};
+use topology::{Datacenter, drain::AcceptedFinding, duration, letter_case::is_same_name};
 
 use super::{
     forecast::AvailableWeights,
@@ -175,7 +173,8 @@ impl ReadinessFacts<'_> {
 }
 
 fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
-    let datacenters = facts.others.iter().map(|other| &other.name).chain([facts.dc]).collect_set();
+    let datacenters: BTreeSet<_> =
+        facts.others.iter().map(|other| &other.name).chain([facts.dc]).collect();
     let majority = |stretched: &StretchedDatacenter| {
         let has_services = facts.has_services(&stretched.name);
         majority::without_datacenter(stretched, has_services, facts.dc, &datacenters)

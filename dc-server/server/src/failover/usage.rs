@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use state::catalog::FoldedKey;
 use tokio::time::Instant;
-use topology::{Datacenter, collect::CollectTree, duration};
+use topology::{Datacenter, duration};
 
 use super::{
     signals::{evidence::TargetObservers, paths::PathCoverage},
@@ -275,7 +275,7 @@ impl Usage {
                 .lock()
                 .iter()
                 .map(|(dc, it)| (dc.clone(), age(it)))
-                .collect_map(),
+                .collect(),
             ..UsageReport::default()
         }
     }

@@ -12,9 +12,7 @@ use std::{
 
 use answers::coordinates::{DatacenterCoordinates, NodeCoordinate};
 use api::rpc::Answer;
-use topology::{
-    Coordinate, Datacenter, MemberStatus, PoolMember, collect::CollectTree, coordinate::embed,
-};
+use topology::{Coordinate, Datacenter, MemberStatus, PoolMember, coordinate::embed};
 use wan_federation::{Federation, Matrix};
 
 /// Returns the coordinates of all members of the WAN pool; an empty list without a WAN.
@@ -32,7 +30,7 @@ fn areas(home: &Datacenter, members: &[PoolMember], matrix: &Matrix) -> Vec<Data
     let present: Vec<&PoolMember> =
         members.iter().filter(|member| member.status != MemberStatus::Left).collect();
     let dcs: BTreeSet<&Datacenter> =
-        present.iter().map(|member| &member.profile.dc).chain([home]).collect_set();
+        present.iter().map(|member| &member.profile.dc).chain([home]).collect();
     let servers = |dc: &Datacenter, coord: Coordinate| {
         let of_it = present.iter().filter(|member| member.profile.dc == *dc);
         let server = |member: &&PoolMember| {

@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
-use host::{blocking, files::saved_file::SavedFile};
-use tokio::time::sleep;
+use host::files::saved_file::SavedFile;
+use tokio::{task::spawn_blocking, time::sleep};
 use topology::{Datacenter, PoolMember};
 use wan_federation::{DatacenterHealth, Degradation, Federation, WanPoolError};
 
@@ -28,7 +28,7 @@ pub async fn run(dir: PathBuf, federation: Federation) {
 async fn restore_and_save(file: &SavedFile, federation: &Federation) -> Result<(), WanPoolError> {
     let mut changes = federation.changes();
     let reader = file.clone();
-    if let Ok(Some(state)) = blocking::spawn(move || reader.load_with(Ok)).await {
+    if let Ok(Some(state)) = spawn_blocking(move || reader.load_with(Ok)).await {
         federation.import_members(state.into()).await?;
     }
     let mut saved = None;

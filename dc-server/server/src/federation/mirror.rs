@@ -36,7 +36,7 @@ use api::{
 use arc_swap::ArcSwap;
 use state::{ReplicatedState, view::StateView};
 use tokio::time::Instant;
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 
 use self::{
     batch::ReplicationBatch,
@@ -101,13 +101,13 @@ impl Mirrors {
     /// Returns the age of each mirror that has data.
     pub fn ages(&self) -> BTreeMap<Datacenter, Duration> {
         let mirrors = self.mirrors.load();
-        mirrors.iter().filter_map(|(dc, mirror)| Some((dc.clone(), mirror.age()?))).collect_map()
+        mirrors.iter().filter_map(|(dc, mirror)| Some((dc.clone(), mirror.age()?))).collect()
     }
 
     /// Returns how far each mirror is behind: its age, or how long it has been waiting for its first copy.
     pub fn lags(&self) -> BTreeMap<Datacenter, Duration> {
         let lag = |mirror: &Mirror| mirror.age().unwrap_or_else(|| mirror.opened.elapsed());
-        self.mirrors.load().iter().map(|(dc, mirror)| (dc.clone(), lag(mirror))).collect_map()
+        self.mirrors.load().iter().map(|(dc, mirror)| (dc.clone(), lag(mirror))).collect()
     }
 
     /// Adds an empty mirror.

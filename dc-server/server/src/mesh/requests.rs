@@ -1,6 +1,6 @@
 //! Requests about the service mesh that sign or change something. `query::mesh` has the reads.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use answers::{
     CreatedRecord,
@@ -26,7 +26,6 @@ use raft::ReadConsistency;
 use serde_json::json;
 use state::{ApplyResult, LogCommand, WriteOp, catalog::Catalog, mesh_ca::MeshCaRecord};
 use tokio::time::Instant;
-use topology::collect::CollectTree;
 use tracing::{info, warn};
 
 use super::{MeshConfig, traffic::TrafficTable};
@@ -88,12 +87,7 @@ impl MeshRequests {
         let in_domain =
             |domain| [format!("*.ingress.{domain}"), format!("*.ingress.{}.{domain}", leaf.dc)];
         let hosts = links.iter().flat_map(|link| ingress_host_names(&link.settings));
-        self.config
-            .domains
-            .iter()
-            .flat_map(in_domain)
-            .chain(hosts.into_iter().collect_set())
-            .collect()
+        self.config.domains.iter().flat_map(in_domain).chain(BTreeSet::from_iter(hosts)).collect()
     }
 
     /// Changes the authority, as the leader of the primary datacenter. Creates it first if necessary.

@@ -6,8 +6,7 @@
 use std::{path::PathBuf, slice, time::Duration};
 
 use cli::config_text::{self, ConfigFormat};
-use host::blocking;
-use tokio::{sync::mpsc, time::sleep};
+use tokio::{sync::mpsc, task::spawn_blocking, time::sleep};
 
 use crate::config::{self, HostInfo, LoadedConfig, flags::ConfigSources};
 
@@ -36,7 +35,7 @@ async fn run(sources: ConfigSources, mut applied: FileDigests, changes: mpsc::Se
         sleep(INTERVAL).await;
         let sources = sources.clone();
         let known = last.clone();
-        let Ok(current) = blocking::spawn(move || known.read_again(&sources)).await else { return };
+        let Ok(current) = spawn_blocking(move || known.read_again(&sources)).await else { return };
         if current == last && current != applied {
             applied.clone_from(&current);
             let _already_pending = changes.try_send(());

@@ -11,7 +11,6 @@ use proxy::{
     Role,
     ingress::{IngressConfig, IngressPorts},
 };
-use topology::collect::CollectTree;
 
 use super::{GATEWAY_MODE, gateway_mode, named_ports, socket_addr};
 
@@ -48,7 +47,7 @@ pub(super) fn role(args: &ParsedArgs) -> anyhow::Result<Role> {
     let service = args.text("service").unwrap_or("ingress-gateway");
     let tcp = named_ports(args, "tcp", "")?.into_iter();
     let mut ports: IngressPorts =
-        tcp.map(|(service, addr)| (addr, IngressPort::Tcp(service.to_owned()))).collect_map();
+        tcp.map(|(service, addr)| (addr, IngressPort::Tcp(service.to_owned()))).collect();
     if let Some(addr) = socket_addr(args, "listen")? {
         if ports.insert(addr, IngressPort::Http(host_routes(args)?)).is_some() {
             bail!("-listen: {addr} is also used by -tcp");

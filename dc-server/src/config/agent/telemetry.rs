@@ -7,7 +7,6 @@ use host::metrics::{prefix_filter::PrefixFilter, statsd::NAME_PREFIX};
 use hyper::Uri;
 use lan_agent::telemetry::sink::SinkAddress;
 use serde::{Serialize, Serializer};
-use topology::collect::CollectTree;
 
 use crate::config::{
     build::ConfigBuilder,
@@ -152,10 +151,7 @@ impl ConfigBuilder<'_> {
         let url = self.traces_url()?;
         Some(OtlpOptions {
             url,
-            headers: headers
-                .into_iter()
-                .map(|(name, value)| (name, Secret::new(value)))
-                .collect_map(),
+            headers: headers.into_iter().map(|(name, value)| (name, Secret::new(value))).collect(),
             service_name: service_name.to_owned(),
             resource_attributes,
             sample_ratio,

@@ -16,7 +16,6 @@ use api::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use topology::collect::CollectTree;
 
 use super::{Catalog, CatalogPart, FoldedKey, connect_group, fold, linked_group};
 use crate::{ChangeSet, config_entries::ConfigEntryTable};
@@ -91,7 +90,7 @@ impl Catalog {
     pub fn gateway_dependencies(&self, kind: &str, service: &Text) -> BTreeSet<FoldedKey> {
         let key = fold(service);
         let links = [&*key, WILDCARD].into_iter().flat_map(|key| self.gateways.named(kind, key));
-        let mut groups = links.map(|link| fold(&link.gateway)).collect_set();
+        let mut groups: BTreeSet<_> = links.map(|link| fold(&link.gateway)).collect();
         if !groups.is_empty() || self.groups.contains_key(&linked_group(service)) {
             groups.extend([key, connect_group(service)]);
         }

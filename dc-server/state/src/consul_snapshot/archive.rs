@@ -17,7 +17,6 @@ use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tar::{Archive, Entry, EntryType, Header};
-use topology::collect::CollectTree;
 
 use super::ConsulSnapshotError;
 use crate::snapshot::MAGIC;
@@ -214,11 +213,11 @@ impl<T> ArchiveFiles<T> {
 
 /// Compares checksums with the content of `SHA256SUMS`.
 fn verify(sums: &BTreeMap<String, String>, expected: &str) -> Result<(), ConsulSnapshotError> {
-    let expected = expected
+    let expected: BTreeMap<_, _> = expected
         .lines()
         .filter_map(|line| line.split_once("  "))
         .map(|(sum, name)| (name.trim(), sum))
-        .collect_map();
+        .collect();
     for (name, sum) in sums {
         if !expected.get(&**name).is_some_and(|expected| expected.eq_ignore_ascii_case(sum)) {
             return Err(ConsulSnapshotError::Damaged(format!("the checksum of {name} is wrong")));

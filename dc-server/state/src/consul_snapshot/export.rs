@@ -22,7 +22,7 @@ use api::{
 };
 use rmp::encode;
 use serde_json::{Value, json};
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 
 use super::{
     archive::{self, ArchiveMeta},
@@ -165,11 +165,11 @@ impl ExportSource {
         };
         let kinds = [SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER];
         let routed = kinds.into_iter().flat_map(|kind| entries.of_kind(kind));
-        let services = routed.map(|it| it.definition.name.clone()).collect_set();
+        let services: BTreeSet<_> = routed.map(|it| it.definition.name.clone()).collect();
         let mut protocols = BTreeMap::new();
         for service in services {
             let DiscoveryChain { protocol, targets, mut problems, .. } = chain(&service);
-            for target in targets.into_values().map(|it| it.service).collect_set() {
+            for target in targets.into_values().map(|it| it.service).collect::<BTreeSet<_>>() {
                 if *protocols.entry(target.clone()).or_insert_with(|| chain(&target).protocol)
                     != protocol
                 {

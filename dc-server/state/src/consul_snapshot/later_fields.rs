@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use api::json_record::FieldType;
 use serde_json::Value;
-use topology::collect::CollectTree;
 
 use super::value::inner_type;
 
@@ -40,9 +39,7 @@ pub(super) fn find(parent: &str, value: &Value, field_type: FieldType) -> BTreeS
         known.is_none_or(|(_, names)| names.split(' ').any(|it| it == name))
     };
     match value {
-        Value::Array(items) => {
-            items.iter().flat_map(|item| inside(parent, None, item)).collect_set()
-        }
+        Value::Array(items) => items.iter().flat_map(|item| inside(parent, None, item)).collect(),
         Value::Object(fields) => fields
             .iter()
             .flat_map(|(name, value)| match field_type {
@@ -50,7 +47,7 @@ pub(super) fn find(parent: &str, value: &Value, field_type: FieldType) -> BTreeS
                 _ if is_known(name) => inside(name, Some(name.as_str()), value),
                 _ => [format!("{parent}.{name}").trim_start_matches('.').to_owned()].into(),
             })
-            .collect_set(),
+            .collect(),
         _ => BTreeSet::new(),
     }
 }

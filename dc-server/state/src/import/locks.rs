@@ -12,7 +12,7 @@ use api::{
         session::{LOCK_DELAY_MAX, SessionDefinition, TTL_MIN},
     },
 };
-use topology::{collect::CollectTree, duration};
+use topology::duration;
 
 use super::ImportState;
 use crate::{ChangeSet, ReplicatedState, sessions::Session};
@@ -25,8 +25,7 @@ impl ReplicatedState {
         touched: &mut ChangeSet,
     ) {
         let Some(mut import) = self.import.take() else { return };
-        let listed: BTreeSet<&Text> =
-            locks.sessions.iter().map(|session| &session.id).collect_set();
+        let listed: BTreeSet<&Text> = locks.sessions.iter().map(|session| &session.id).collect();
         let ended = import.sessions.iter().filter(|id| !listed.contains(id)).cloned();
         self.end_sessions(index, &ended.collect::<Vec<_>>(), touched);
         for session in &locks.sessions {
@@ -71,7 +70,7 @@ impl ReplicatedState {
         }
         self.sessions.remove(index, id, touched);
         self.sessions.create(Session::new(id.clone(), definition, index), touched);
-        let held: BTreeSet<&Text> = keys.iter().collect_set();
+        let held: BTreeSet<&Text> = keys.iter().collect();
         let is_released = |key: &&Text| !held.contains(key) && !is_users_key(import, key);
         let released: Vec<_> = self.kv.locked_by(id).filter(is_released).cloned().collect();
         released.iter().for_each(|key| self.kv.unlock(index, key, touched));

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Bound};
 use api::catalog::Text;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use topology::{collect::CollectTree, msgpack};
+use topology::msgpack;
 
 use super::{Record, RecordDefinition, RecordKey, RecordTable, changes::ChangeTime};
 use crate::range_after;
@@ -141,7 +141,7 @@ impl<D: RecordDefinition> RecordTable<D> {
         let kinds = self.kinds.iter().map(|(name, kind)| (name.clone(), kind.index));
         let deletions =
             self.deletions().map(|(key, time)| (key.kind.clone(), Text::from(&*key.name), *time));
-        let kinds = kinds.collect_map();
+        let kinds = kinds.collect();
         let deletions = deletions.collect();
         TableIndexes { index: self.index, kinds, deletions, forgotten: self.forgotten }
     }

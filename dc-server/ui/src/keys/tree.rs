@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use futures::future::try_join_all;
 use maud::{Markup, html};
-use topology::collect::CollectTree;
 
 use super::{branch_url, key_url, list, parent};
 use crate::{
@@ -35,7 +34,7 @@ pub(super) struct KeyTree<'a> {
 impl<'a> KeyTree<'a> {
     pub(super) fn new(cx: &'a Context<'a>, dc: &'a str, root: &'a str) -> Self {
         let mut open = BTreeSet::new();
-        for branch in cx.request.query.all("open").take(OPEN_MAX).collect_set() {
+        for branch in cx.request.query.all("open").take(OPEN_MAX).collect::<BTreeSet<_>>() {
             if branch.ends_with('/') && (parent(branch) == root || open.contains(parent(branch))) {
                 open.insert(branch);
             }

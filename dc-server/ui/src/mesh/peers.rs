@@ -3,7 +3,7 @@
 //! Only services that an intention names have a row of their own; one row stands for all others. So the work grows
 //! with the intentions of this service, not with the catalog.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use answers::catalog::{CatalogEntry, Upstream};
 use api::{
@@ -11,7 +11,6 @@ use api::{
     intention::{Decision, Intention, WILDCARD, decide},
 };
 use maud::{Markup, html};
-use topology::collect::CollectTree;
 
 use super::{connections, edit_url, form_url, peers_url, service_link, title, verdict};
 use crate::{
@@ -57,7 +56,7 @@ impl<'a> Rules<'a> {
             Side::Destination => &*intention.source_name,
         });
         let names = names.filter(|name| *name != WILDCARD && matches(name, wanted));
-        let names = names.map(|name| (name.to_lowercase(), name)).collect_map();
+        let names: BTreeMap<_, _> = names.map(|name| (name.to_lowercase(), name)).collect();
         names.into_values().collect()
     }
 
@@ -118,8 +117,8 @@ async fn upstreams(
     let url = Url::new("/v1/catalog/connect").name(service);
     let instances: Vec<CatalogEntry> = cx.api.read_stale(dc, url).await?;
     let upstreams = instances.into_iter().filter_map(|it| it.proxy).flat_map(|it| it.upstreams);
-    let upstreams =
-        upstreams.filter(|upstream| matches(&upstream.destination_name, wanted)).collect_set();
+    let upstreams: BTreeSet<_> =
+        upstreams.filter(|upstream| matches(&upstream.destination_name, wanted)).collect();
     Ok(upstreams.into_iter().collect())
 }
 

@@ -14,10 +14,11 @@ use std::{
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::task::spawn_blocking;
 use topology::text;
 use tracing::warn;
 
-use crate::{blocking, files};
+use crate::files;
 
 /// Clones stand for the same file. The default value has no path.
 #[derive(Debug, Clone, Default)]
@@ -86,7 +87,7 @@ impl SavedFile {
             return Ok(());
         }
         let file = self.clone();
-        blocking::spawn(move || save(&file)).await?
+        spawn_blocking(move || save(&file)).await?
     }
 
     fn log(&self, action: &str, error: &io::Error) {

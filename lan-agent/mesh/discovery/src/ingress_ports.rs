@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::{config_entry::mesh::ListenerTls, http_route::HeaderChanges, intention::WILDCARD};
 use serde::Deserialize;
 use serde_json::Value;
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 use tracing::warn;
 
 use crate::{
@@ -168,7 +168,7 @@ pub fn from_entry(written: &Value) -> BTreeMap<u16, IngressListener> {
             let name = service.name.as_ref()?.to_lowercase();
             Some((name, upstream_options(&service.limits, &entry.defaults)))
         });
-        let upstreams = upstreams.collect_map();
+        let upstreams = upstreams.collect();
         let served = match listener.protocol.as_str() {
             "" | "tcp" => {
                 services.first().and_then(|service| service.name.clone()).map(IngressPort::Tcp)

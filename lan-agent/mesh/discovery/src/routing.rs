@@ -13,7 +13,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::gateway_mode::GatewayMode;
 use tokio::time::timeout;
-use topology::collect::CollectTree;
 
 use crate::{
     instance::{self, HostPort, Instance, InstanceKind, InstanceQuery, Instances},
@@ -132,7 +131,7 @@ impl Routing {
                 let routing = self.with_healthy_subsets(|query| {
                     subsets.entry(query.clone()).or_insert_with(|| query.watch(&agent)).observe()
                 });
-                publisher.set_if_different(routing.endpoints(&current, &loaded.collect_map()));
+                publisher.set_if_different(routing.endpoints(&current, &loaded.collect()));
                 tokio::select! {
                     () = instances.changed() => {}
                     () = any_changed(needed.values_mut().chain(subsets.values_mut()).collect()) => {}

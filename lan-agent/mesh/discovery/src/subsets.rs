@@ -7,7 +7,6 @@ use api::{
     discovery_chain::{SubsetSelection, WHOLE_SERVICE},
 };
 use serde::Deserialize;
-use topology::collect::CollectTree;
 
 use crate::{
     instance::{InstanceQuery, Scope, Subject, Subset},
@@ -38,7 +37,7 @@ impl Subsets {
             let with_subsets = resolvers.filter(|resolver| !resolver.subsets.is_empty());
             let entries = with_subsets
                 .map(|it| (it.name.to_lowercase(), it.subsets.into_iter().map(subset).collect()));
-            Ok(Self(entries.collect_map()))
+            Ok(Self(entries.collect()))
         })
     }
 

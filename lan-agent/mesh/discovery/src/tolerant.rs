@@ -77,7 +77,7 @@ fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 struct Tolerant<'a>(&'a Value);
 
-/// Lists and structs share this type, so that the compiler generates its code once.
+/// The items of a list, or the fields of a struct.
 type Sequence<'a> = SeqDeserializer<std::vec::IntoIter<Tolerant<'a>>, Error>;
 
 impl<'a> Tolerant<'a> {

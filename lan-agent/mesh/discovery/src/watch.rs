@@ -4,7 +4,6 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use futures::FutureExt;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -41,8 +40,7 @@ impl<T: Send + Sync + 'static> Watched<T> {
         F: Future<Output = ()> + Send + 'static,
     {
         let (sender, receiver) = watch::channel(None);
-        // Boxed, so that tokio's code for a task is compiled once for all watches.
-        let task = AbortOnDropHandle::new(tokio::spawn(task(Publisher(sender)).boxed()));
+        let task = AbortOnDropHandle::new(tokio::spawn(task(Publisher(sender))));
         Self::of(Arc::new(Origin { receiver, _task: Some(task) }))
     }
 

@@ -24,7 +24,6 @@ use discovery::{
     watch::Watched,
 };
 use hyper::{StatusCode, http::uri::Authority};
-use topology::collect::CollectTree;
 use tracing::warn;
 
 use crate::{
@@ -80,11 +79,11 @@ pub(crate) async fn run(
             if ports.values().any(|listener| listener.upstreams.contains_key(WILDCARD)) {
                 warn!("the service * also exposes services outside of the mesh: name the services instead, or use Envoy");
             }
-            ports.into_iter().map(|(port, served)| ((entry_ip, port).into(), served)).collect_map()
+            ports.into_iter().map(|(port, served)| ((entry_ip, port).into(), served)).collect()
         })
     } else {
         let plain = |served| IngressListener { served, tls: None, upstreams: BTreeMap::new() };
-        Watched::fixed(ports.into_iter().map(|(addr, served)| (addr, plain(served))).collect_map())
+        Watched::fixed(ports.into_iter().map(|(addr, served)| (addr, plain(served))).collect())
     };
     let proxy = register_as.clone().unwrap_or_else(|| context.unique_id(&service));
     let ingress = Arc::new(Ingress {

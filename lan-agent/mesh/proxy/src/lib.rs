@@ -53,7 +53,6 @@ use std::{net::SocketAddr, sync::Arc};
 use api::config_entry::{GLOBAL, PROXY_DEFAULTS};
 use client::AgentConnection;
 use discovery::{records::watch_entry, registration::SettingsLayer};
-use futures::future::BoxFuture;
 use host::metrics::MetricsRegistry;
 use tokio_util::sync::CancellationToken;
 
@@ -91,12 +90,7 @@ pub struct ProxyConfig {
 }
 
 /// Runs a proxy or gateway until it has been stopped and its connections have been drained.
-pub fn run(config: ProxyConfig) -> BoxFuture<'static, Result<(), ProxyError>> {
-    // Without the box, every crate that awaits this future would compile its code.
-    Box::pin(serve(config))
-}
-
-async fn serve(config: ProxyConfig) -> Result<(), ProxyError> {
+pub async fn run(config: ProxyConfig) -> Result<(), ProxyError> {
     let ProxyConfig { role, agent, limits, metrics, seed, ready, stopping } = config;
     let context = Arc::new(Context::new(agent, limits, seed, stopping));
     // A proxy that follows a registration later replaces these settings by its own.

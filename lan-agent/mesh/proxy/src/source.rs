@@ -9,7 +9,7 @@ use discovery::{
     settings::LocalTarget,
     watch::Watched,
 };
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 
 use crate::{
     context::{Context, DEFAULTS_TIMEOUT},
@@ -55,7 +55,7 @@ impl Source {
         Pool::new(
             &self.context,
             flow,
-            Watched::fixed(endpoint.map(|it| (it, 1)).into_iter().collect_map()),
+            Watched::fixed(endpoint.map(|it| (it, 1)).into_iter().collect()),
         )
     }
 

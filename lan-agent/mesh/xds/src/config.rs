@@ -45,8 +45,10 @@ use discovery::{
     settings::ProxySettings,
     watch::{Publisher, Watched},
 };
-use host::blocking;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep, timeout_at},
+};
 
 use self::{cluster::ClusterPlan, tls::Peer};
 use crate::{inputs::Inputs, snapshot::Snapshot, unsupported};
@@ -110,7 +112,7 @@ async fn follow(mut proxy: Proxy, publisher: Publisher<ProxyConfig>) {
         let start = Instant::now();
         let is_large = proxy.inputs.len() > INLINE_INPUTS_MAX;
         let build = move || (proxy.build(), proxy);
-        let built = if is_large { blocking::spawn(build).await } else { Ok(build()) };
+        let built = if is_large { spawn_blocking(build).await } else { Ok(build()) };
         let Ok((config, same)) = built else { return };
         proxy = same;
         let awaited_until = proxy.inputs.end_build(Instant::now());

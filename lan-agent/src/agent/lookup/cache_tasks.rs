@@ -7,9 +7,11 @@
 use std::{sync::Arc, time::Duration};
 
 use api::rpc::{Answer, Blocking, Consistency, RpcError, RpcRequest};
-use host::blocking;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use tokio::time::{Instant, MissedTickBehavior, sleep, timeout};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, MissedTickBehavior, sleep, timeout},
+};
 use tracing::{debug, warn};
 
 use super::{cached, mesh_rules};
@@ -184,7 +186,7 @@ impl Agent {
     async fn write_cache(&self, force: bool) {
         let cache = self.cache.clone();
         let now_ms = self.now_ms();
-        if let Err(error) = blocking::spawn(move || cache.save(now_ms, force)).await {
+        if let Err(error) = spawn_blocking(move || cache.save(now_ms, force)).await {
             warn!(%error, "saving the cache was aborted");
         }
     }

@@ -12,8 +12,10 @@
 use std::sync::Arc;
 
 use api::rpc::{Answer, Consistency, RpcError, RpcRequest, mesh::MeshRead};
-use host::blocking;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, timeout},
+};
 use tracing::warn;
 
 use super::cache_tasks::SAVE_TIMEOUT;
@@ -67,7 +69,7 @@ pub(super) async fn replace_cached(agent: &Agent, entry: &Arc<CacheEntry>, answe
         let cache = agent.cache.clone();
         let entry = entry.clone();
         let answer = answer.clone();
-        let saving = blocking::spawn(move || cache.append(&entry, &answer, now_ms));
+        let saving = spawn_blocking(move || cache.append(&entry, &answer, now_ms));
         if timeout(SAVE_TIMEOUT, saving).await.is_ok() {
             return;
         }

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use tokio::{sync::oneshot, time::Instant};
-use topology::{MemberProfile, NodeRole, PoolMember, collect::CollectTree, gossip::GossipInput};
+use topology::{MemberProfile, NodeRole, PoolMember, gossip::GossipInput};
 use tracing::{debug, info, warn};
 
 use super::{DriverTimer, LanPoolDriver};
@@ -61,11 +61,8 @@ struct JoinCommand {
 impl JoinCommand {
     fn fail(self, error: Option<&JoinError>) {
         let text = |reason: &str| {
-            let texts: BTreeSet<String> = self
-                .addrs
-                .iter()
-                .map(|addr| format!("Failed to join {addr}: {reason}"))
-                .collect_set();
+            let texts: BTreeSet<String> =
+                self.addrs.iter().map(|addr| format!("Failed to join {addr}: {reason}")).collect();
             texts.into_iter().collect::<Vec<_>>().join("; ")
         };
         let error = match error {
@@ -136,14 +133,14 @@ impl LanPoolDriver {
             *addr == own || (addr.ip().is_loopback() && !own.ip().is_loopback())
         };
         let others = addrs.iter().copied().filter(|addr| !is_own(addr));
-        self.joins.unanswered = Some(others.collect_set());
+        self.joins.unanswered = Some(others.collect());
         self.schedule(ANSWER_TIMEOUT, DriverTimer::AnswerTimeout);
     }
 
     /// Logs the configured addresses that have not answered in time.
     pub(super) fn report_unanswered(&mut self) {
         let members = self.gossip.engine().members().filter(|member| member.is_alive());
-        let members: BTreeSet<SocketAddr> = members.map(|member| member.profile.addr).collect_set();
+        let members: BTreeSet<SocketAddr> = members.map(|member| member.profile.addr).collect();
         let mut silent = self.joins.unanswered.take().unwrap_or_default();
         silent.retain(|addr| !members.contains(addr));
         for addr in &silent {

@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use certs::link::{LinkEndpoint, LinkRequest, LinkTarget};
 use tokio::time::Instant;
-use topology::{MemberProfile, NodeName, collect::CollectTree, gossip::GossipInput};
+use topology::{MemberProfile, NodeName, gossip::GossipInput};
 use tracing::debug;
 
 use crate::{
@@ -50,7 +50,7 @@ impl LocalPeers {
             Some((profile.name.clone(), LocalPeer { target, pool_addr }))
         };
         let others = servers.iter().filter(|profile| profile.name != self.me);
-        let peers = others.filter_map(peer).collect_map();
+        let peers: BTreeMap<_, _> = others.filter_map(peer).collect();
         // Disconnect first, because another server may have the address now.
         for (name, peer) in &self.peers {
             if peers.get(name).is_none_or(|now| now.target != peer.target) {
@@ -70,7 +70,7 @@ impl LocalPeers {
         let is_up = |peer: &LocalPeer| self.endpoint.is_connected(&peer.target);
         let before = std::mem::take(&mut self.reachable);
         let connected = self.peers.iter().filter(|(_, peer)| is_up(peer));
-        self.reachable = connected.map(|(name, _)| name.clone()).collect_set();
+        self.reachable = connected.map(|(name, _)| name.clone()).collect();
         let pool_addr = |name: &NodeName| self.peers.get(name)?.pool_addr;
         let lost = before.difference(&self.reachable).filter_map(pool_addr);
         let found = self.reachable.difference(&before).filter_map(pool_addr);

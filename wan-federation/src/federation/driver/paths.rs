@@ -8,7 +8,7 @@ use std::{
 
 use certs::link::{self, ExpectedPeer, LinkEndpoint, LinkTarget, PathState};
 use tokio::time::Instant;
-use topology::{MemberProfile, PoolMember, collect::CollectTree, gossip::GossipInput};
+use topology::{MemberProfile, PoolMember, gossip::GossipInput};
 
 use crate::{
     monitor::{LinkState, PathReport, WantedPath, assignment::ServerKey},
@@ -53,12 +53,13 @@ impl WanPaths {
 
     /// Returns the state of the connection to each member that this server has tried to reach.
     pub(crate) fn reports(&self, members: &[PoolMember]) -> BTreeMap<ServerKey, PathReport> {
-        let paths = self.endpoint.paths().into_iter().map(|path| (path.addr, path)).collect_map();
+        let paths: BTreeMap<_, _> =
+            self.endpoint.paths().into_iter().map(|path| (path.addr, path)).collect();
         let of_member = |PoolMember { profile, .. }: &PoolMember| {
             let path = paths.get(&profile.addr)?;
             Some(((profile.dc.clone(), profile.name.clone()), report(path, profile)))
         };
-        members.iter().filter_map(of_member).collect_map()
+        members.iter().filter_map(of_member).collect()
     }
 
     /// Returns connections that opened or closed since the last call, as inputs for the pool.
@@ -70,7 +71,7 @@ impl WanPaths {
             reports.get(&path.server).is_some_and(|it| it.link == LinkState::Up)
         };
         let up = self.wanted.iter().filter(|(_, path)| is_up(path));
-        let up: BTreeSet<SocketAddr> = up.map(|(addr, _)| *addr).collect_set();
+        let up: BTreeSet<SocketAddr> = up.map(|(addr, _)| *addr).collect();
         let closed = self.up.difference(&up).filter(|addr| self.wanted.contains_key(addr));
         let opened = up.difference(&self.up).copied().map(GossipInput::PathUp);
         let changes = closed.copied().map(GossipInput::PathDown).chain(opened).collect();

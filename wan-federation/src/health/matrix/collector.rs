@@ -12,7 +12,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use topology::{Datacenter, NodeName, collect::CollectTree, drain::DatacenterDrain};
+use topology::{Datacenter, NodeName, drain::DatacenterDrain};
 
 use super::{DrainVersions, EncodedRow, Matrix, MatrixRow, ReportedRow, fingerprint};
 
@@ -69,8 +69,8 @@ impl MatrixCollector {
     pub(crate) fn receive(&mut self, now: Duration, dc: Datacenter, by: NodeName, bytes: &[u8]) {
         let decoded = MatrixRow::decode(bytes).filter(|_| dc != self.dc);
         let Some((row, drains)) = decoded else { return };
-        let versions =
-            drains.iter().map(|drain| (drain.datacenter.clone(), drain.version)).collect_map();
+        let versions: BTreeMap<_, _> =
+            drains.iter().map(|drain| (drain.datacenter.clone(), drain.version)).collect();
         if self.drain_versions.get(&dc) != Some(&versions) {
             Arc::make_mut(&mut self.drain_versions).insert(dc.clone(), versions);
         }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use topology::{NodeName, collect::CollectTree};
+use topology::NodeName;
 
 use super::{ObservationSequence, Observations, is_significant};
 use crate::{health::Observation, monitor::assignment::ServerKey};
@@ -62,7 +62,7 @@ impl ObservationSender {
                 self.sent.get(*key).is_none_or(|before| is_significant(before, now))
             })
             .map(|(key, seen)| (key.clone(), seen.clone()))
-            .collect_map();
+            .collect();
         let sequence = self.sequence;
         let encode = |is_full, servers| Observations { sequence, is_full, servers }.encode();
         let mut messages = Vec::new();

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use topology::{Datacenter, collect::CollectTree, link::LinkQuality};
+use topology::{Datacenter, link::LinkQuality};
 
 use super::members::{self, Member};
 use crate::{
@@ -49,9 +49,10 @@ impl Action {
             }
         };
         let drain = |parameters| {
-            let datacenters = nodes.iter().map(|selector| selector.dc.clone()).collect_set();
+            let datacenters: BTreeSet<_> =
+                nodes.iter().map(|selector| selector.dc.clone()).collect();
             let own = members.iter().filter_map(|it| Some(&it.agent.as_ref()?.endpoint.dc));
-            let own = own.cloned().collect_set();
+            let own: BTreeSet<_> = own.cloned().collect();
             if datacenters.is_subset(&own) && own.len() > datacenters.len() {
                 Ok(Self::Drain(datacenters, parameters))
             } else {
@@ -66,12 +67,8 @@ impl Action {
                 let is_remote = |dc: &Datacenter| nodes.iter().all(|selector| selector.dc != *dc);
                 let remote = (0..members.len())
                     .filter(|it| members[*it].place.as_ref().is_some_and(is_remote));
-                let cut = Impairment::new(
-                    members,
-                    &select(nodes)?,
-                    &remote.collect_set(),
-                    LinkQuality::CUT,
-                )?;
+                let cut =
+                    Impairment::new(members, &select(nodes)?, &remote.collect(), LinkQuality::CUT)?;
                 Ok(Self::Impair(Impairment { spares_causeway: true, ..cut }))
             }
             "drain" => {

@@ -12,7 +12,6 @@ use std::{
 
 use serde::Deserialize;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use topology::collect::CollectTree;
 
 use crate::{application::ApplicationError, processes::containers::docker};
 
@@ -185,8 +184,7 @@ pub(super) async fn find_project(
     let filter = format!("--filter=label={PROJECT_LABEL}");
     let format = labels.join("\t");
     let listed = docker(["ps", "--all", &filter, "--format", &format]).await?;
-    let names: BTreeSet<&str> =
-        listed.lines().filter_map(|line| project_of(line, &path)).collect_set();
+    let names: BTreeSet<&str> = listed.lines().filter_map(|line| project_of(line, &path)).collect();
     let names = Vec::from_iter(names);
     match (names.as_slice(), preferred) {
         (_, Some(name)) if names.contains(&name) => Ok(name.to_owned()),

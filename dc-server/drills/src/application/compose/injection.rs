@@ -10,7 +10,7 @@ use answers::{agent::AgentSelf, catalog::Check, drain::DrainAnswer};
 use api::catalog::NODE_MAINTENANCE;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
-use topology::{Datacenter, collect::CollectTree, drain::DrainState};
+use topology::{Datacenter, drain::DrainState};
 
 use super::{
     ComposeTarget, RETRY_INTERVAL,
@@ -86,7 +86,7 @@ impl ComposeTarget {
                 }
             }
         }
-        Ok(action.silences().map(|index| self.members[index].label()).collect_set())
+        Ok(action.silences().map(|index| self.members[index].label()).collect())
     }
 
     /// Takes from an action what is already so, because the drill must not undo that. Returns how to undo the rest.
@@ -188,7 +188,7 @@ impl ComposeTarget {
     /// Tells the probes and the observers which containers the faults have taken.
     fn mark_silenced(&self) {
         let silenced: BTreeSet<usize> =
-            self.active.values().flat_map(|it| it.action.silences()).collect_set();
+            self.active.values().flat_map(|it| it.action.silences()).collect();
         for (index, member) in self.members.iter().enumerate() {
             member.origin.is_down.store(silenced.contains(&index), Ordering::Relaxed);
         }

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use topology::{Datacenter, NodeRole, collect::CollectTree};
+use topology::{Datacenter, NodeRole};
 
 use super::container::{CausewayProcess, Container};
 use crate::{
@@ -141,7 +141,7 @@ impl Member {
 pub(super) fn place_agents(members: &mut [Member]) {
     let own = members.iter().filter_map(|it| Some(it.agent.as_ref()?.endpoint.dc.clone()));
     let known: BTreeSet<Datacenter> =
-        own.chain(members.iter().filter_map(|it| it.place.clone())).collect_set();
+        own.chain(members.iter().filter_map(|it| it.place.clone())).collect();
     for member in members {
         let Some(agent) = member.agent.take() else { continue };
         let site = agent.site.clone().filter(|site| known.contains(site));
@@ -210,14 +210,14 @@ pub(super) fn select(
         }
         labels.extend(selected);
     }
-    Ok((0..members.len()).filter(|index| labels.contains(&members[*index].label())).collect_set())
+    Ok((0..members.len()).filter(|index| labels.contains(&members[*index].label())).collect())
 }
 
 /// Adds the members that share a network namespace which one of the selected members owns.
 pub(super) fn with_dependents(members: &[Member], selected: &BTreeSet<usize>) -> BTreeSet<usize> {
     let is_owned =
         |member: &Member| selected.iter().any(|it| members[*it].id() == member.network());
-    (0..members.len()).filter(|it| selected.contains(it) || is_owned(&members[*it])).collect_set()
+    (0..members.len()).filter(|it| selected.contains(it) || is_owned(&members[*it])).collect()
 }
 
 /// Lists members by their names.

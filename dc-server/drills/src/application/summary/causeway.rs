@@ -5,8 +5,6 @@ use std::{
     time::Duration,
 };
 
-use topology::collect::CollectTree;
-
 use crate::{
     drill::{
         blast_radius::datacenter_of,
@@ -59,7 +57,7 @@ pub(super) fn reactions(history: &DrillHistory, moves: &[StateLane]) -> Vec<Stri
 
 /// Names the services that were watched, because ACLs hide others without an error.
 fn unmoved(history: &DrillHistory) -> String {
-    let services = history.lookups.iter().map(|lookup| &*lookup.service).collect_set();
+    let services: BTreeSet<_> = history.lookups.iter().map(|lookup| &*lookup.service).collect();
     match Vec::from_iter(services).join(", ").as_str() {
         "" => "The drill saw no service to look up; with ACLs, its token needs service:read."
             .to_owned(),

@@ -1,8 +1,9 @@
 //! The lanes of the plot: the probes, the detection and the lookups, each as a sequence of states.
 
-use std::{collections::BTreeMap, time::Duration};
-
-use topology::collect::CollectTree;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::ApplicationHistory;
 use crate::{
@@ -83,7 +84,8 @@ pub(super) fn lookups(history: &ApplicationHistory) -> Vec<StateLane> {
     for lookup in history.causeway.lookups.iter().filter(|it| it.start >= history.measured_from) {
         let answer = match &lookup.result {
             LookupResult::Instances { labels, .. } => {
-                let datacenters = labels.iter().map(|label| datacenter_of(label)).collect_set();
+                let datacenters: BTreeSet<_> =
+                    labels.iter().map(|label| datacenter_of(label)).collect();
                 Some(Vec::from_iter(datacenters).join(" and "))
             }
             LookupResult::NoInstances => Some(NOTHING.to_owned()),
@@ -104,7 +106,7 @@ pub(super) fn lookups(history: &ApplicationHistory) -> Vec<StateLane> {
         });
         (key, spans(history, states))
     });
-    changed(lanes.collect_map(), |service| format!("Lookups of {service}"))
+    changed(lanes.collect(), |service| format!("Lookups of {service}"))
 }
 
 fn changed(

@@ -2,8 +2,6 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use topology::collect::CollectTree;
-
 use crate::{
     drill::{
         history::{CallerKind, CallerRequest, DrillHistory},
@@ -19,7 +17,7 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
     let mut results = Vec::new();
     for (from, limits) in &history.caller_limits {
         let all = || history.caller_requests.iter().filter(|it| it.dc == limits.callers);
-        let kinds = all().map(|request| request.kind).collect_set();
+        let kinds: BTreeSet<_> = all().map(|request| request.kind).collect();
         // Without any caller, the limits are exceeded instead of left out.
         for kind in if kinds.is_empty() { BTreeSet::from([CallerKind::Dns]) } else { kinds } {
             let time = *from..*from + limits.time;

@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use topology::collect::CollectTree;
-
 use super::none_of;
 use crate::{
     drill::{
@@ -94,7 +92,7 @@ fn last_lookups<'a>(
 
 fn datacenters(lookup: &ServiceLookup) -> BTreeSet<String> {
     let LookupResult::Instances { labels, .. } = &lookup.result else { return BTreeSet::new() };
-    labels.iter().map(|label| datacenter_of(label).to_owned()).collect_set()
+    labels.iter().map(|label| datacenter_of(label).to_owned()).collect()
 }
 
 fn is_right(prediction: &Prediction, target: &str, found: &BTreeSet<String>) -> bool {

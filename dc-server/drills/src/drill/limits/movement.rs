@@ -1,8 +1,10 @@
 //! How gradually lookups move between datacenters: during a drain, and when instances return.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
-
-use topology::collect::CollectTree;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::zero_limit;
 use crate::{
@@ -87,7 +89,7 @@ fn early_returns(history: &DrillHistory) -> Option<LimitResult> {
             });
             let all = faults.flat_map(|fault| &fault.affected.unresponsive);
             let is_instance = |it: &&String| it.starts_with(&prefix) && datacenter_of(it) == home;
-            all.filter(is_instance).collect_set().len()
+            all.filter(is_instance).collect::<BTreeSet<_>>().len()
         };
         let injected = history.faults.iter().map(|fault| fault.injected_at);
         let most = injected.filter(|at| *at < lookup.start).map(|at| (down_at(at), at)).max();

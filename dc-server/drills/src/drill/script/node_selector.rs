@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use topology::{
     Datacenter,
-    collect::CollectTree,
     document::{DocumentError, DocumentSection},
     plan::TopologyPlan,
 };
@@ -189,7 +188,7 @@ impl NodeSelector {
         };
         let proxies = members.proxies.iter().filter(|(_, agent)| chosen.contains(agent));
         let names = chosen.iter().chain(proxies.map(|(name, _)| name));
-        names.map(|name| format!("{name}.{}", self.dc)).collect_set()
+        names.map(|name| format!("{name}.{}", self.dc)).collect()
     }
 }
 

@@ -9,7 +9,7 @@ use raft::LogProgress;
 use state::ReplicatedState;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::Instant;
-use topology::{MemberStatus, collect::CollectTree, duration};
+use topology::{MemberStatus, duration};
 
 use super::{
     READ_REPLICA_TAG,
@@ -72,7 +72,7 @@ pub(super) fn state(
         healthy: health.is_healthy(),
         failure_tolerance: health.failure_tolerance(),
         optimistic_failure_tolerance: health.failure_tolerance(),
-        servers: servers.collect_map(),
+        servers: servers.collect(),
         leader,
         voters,
         read_replicas: ids(is_read_replica),

@@ -18,7 +18,6 @@ use raft::RaftServer;
 use state::autopilot::AutopilotSettings;
 use topology::{
     PoolMember, Site,
-    collect::CollectTree,
     site::{SITES_MIN, Voter, VoterLayout, voters_per_site_max},
 };
 
@@ -99,15 +98,15 @@ pub fn candidates(
 
 /// Returns whether there are enough sites for the rule. Voters without the setting count as one site.
 pub fn is_stretched(candidates: &[Candidate]) -> bool {
-    candidates.iter().map(|it| &it.site).collect_set().len() >= SITES_MIN
+    candidates.iter().map(|it| &it.site).collect::<BTreeSet<_>>().len() >= SITES_MIN
 }
 
 /// Returns whether the removal of a voter has to be checked: if the rule can be met, and otherwise if
 /// writes would be stored in fewer sites.
 pub fn is_guarded(candidates: &[Candidate], removed: u64) -> bool {
-    let sites = |except: Option<u64>| {
+    let sites = |except: Option<u64>| -> BTreeSet<_> {
         let voters = candidates.iter().filter(|it| it.votes() && Some(it.id) != except);
-        voters.map(|it| &it.site).collect_set()
+        voters.map(|it| &it.site).collect()
     };
     let before = sites(None);
     let after = sites(Some(removed));
@@ -119,7 +118,7 @@ pub fn is_guarded(candidates: &[Candidate], removed: u64) -> bool {
 pub fn lacking_site<'a>(servers: &'a [RaftServer], members: &[PoolMember]) -> Vec<&'a RaftServer> {
     let (lacking, others): (Vec<_>, Vec<_>) =
         servers.iter().partition(|server| !server.voter && server.logged.site.is_none());
-    if others.iter().map(|server| &server.logged.site).collect_set().len() < SITES_MIN {
+    if others.iter().map(|server| &server.logged.site).collect::<BTreeSet<_>>().len() < SITES_MIN {
         return Vec::new();
     }
     let is_read_replica = |server: &RaftServer| {
@@ -133,7 +132,7 @@ pub fn lacking_site<'a>(servers: &'a [RaftServer], members: &[PoolMember]) -> Ve
 /// than `min_quorum`.
 pub fn plan(candidates: &[Candidate], min_quorum: usize) -> Option<BTreeSet<u64>> {
     let present: BTreeSet<u64> =
-        candidates.iter().filter(|it| it.votes()).map(|it| it.id).collect_set();
+        candidates.iter().filter(|it| it.votes()).map(|it| it.id).collect();
     let count = present.len();
     // While the servers are restarted with the setting one by one, their sites are not known yet.
     let voters = if candidates.iter().any(|it| it.is_wanted() && it.site.is_none()) {
@@ -181,7 +180,7 @@ fn choose<'a>(
         *of_site += 1;
         *of_site <= voters_per_site_max(count)
     });
-    let chosen: BTreeSet<u64> = chosen.take(count).map(|it| it.id).collect_set();
+    let chosen: BTreeSet<u64> = chosen.take(count).map(|it| it.id).collect();
     (chosen.len() == count && count > 0).then_some(chosen)
 }
 
@@ -207,7 +206,7 @@ pub fn without(candidates: &[Candidate], removed: u64) -> Result<BTreeSet<u64>, 
     if let Some(violation) = layout.violation() {
         return Err(violation);
     }
-    let remaining = voters().map(|it| it.id).collect_set();
+    let remaining: BTreeSet<_> = voters().map(|it| it.id).collect();
     if !has_quorum(&others, &remaining) {
         return Err("too few of the other voters respond; start the failed servers".to_owned());
     }

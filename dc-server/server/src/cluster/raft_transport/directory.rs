@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use lan_agent::pool::LanPool;
 use raft::protocol::RaftNode;
 use state::command::support::CommandGroup;
-use topology::{PoolMember, collect::CollectTree, member::servers_by_id};
+use topology::{PoolMember, member::servers_by_id};
 
 /// Finds servers by their Raft IDs.
 pub struct ServerDirectory {
@@ -53,7 +53,7 @@ impl ServerDirectory {
 impl RaftServerIndex {
     fn new(members: Arc<Vec<PoolMember>>) -> Self {
         let peer = |(id, member): (u64, &PoolMember)| Some((id, RaftNode::of(&member.profile)?));
-        let servers = servers_by_id(members.iter()).into_iter().filter_map(peer).collect_map();
+        let servers = servers_by_id(members.iter()).into_iter().filter_map(peer).collect();
         Self { members, servers }
     }
 }

@@ -15,7 +15,6 @@ use std::{
 use api::rpc::{RpcError, snapshot::ConversionReport};
 use bytes::{Buf, Bytes};
 use flate2::read::MultiGzDecoder;
-use host::blocking;
 use parking_lot::Mutex;
 use state::{
     command::support::CommandGroup,
@@ -23,7 +22,10 @@ use state::{
     restore::ABANDONED,
     snapshot::{SnapshotEncoder, gzip},
 };
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep_until},
+};
 use tracing::{info, warn};
 use uuid::Uuid;
 
@@ -165,7 +167,7 @@ impl Snapshots {
         &self,
         import: ImportParts,
     ) -> Result<(SnapshotSource, ConversionReport), RpcError> {
-        let converted = blocking::spawn(move || consul_snapshot::read(import)).await;
+        let converted = spawn_blocking(move || consul_snapshot::read(import)).await;
         let converted = converted.map_err(|error| RpcError::Failed(error.to_string()))?;
         let mut snapshot = converted.map_err(invalid)?;
         if self.context.raft.check_support(CommandGroup::Import).is_ok() {
@@ -209,7 +211,7 @@ impl Snapshots {
             consul_snapshot::write(&source, &mut out)?;
             out.into_inner().map_err(|error| error.into_error())
         };
-        let encoded = blocking::spawn(encode).await.map_err(io::Error::other).flatten();
+        let encoded = spawn_blocking(encode).await.map_err(io::Error::other).flatten();
         let Chunks(chunks) = encoded.map_err(|error| RpcError::Failed(error.to_string()))?;
         Ok((SnapshotSource::Chunks(chunks), index, report))
     }

@@ -10,12 +10,11 @@
 //!
 //! When a drain expires, its lookups return in steps, but only while the drained datacenter can take them.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::rpc::drain::{DrainChange, DrainOptions};
 use topology::{
     Datacenter,
-    collect::CollectTree,
     drain::{
         AcceptedFinding, DatacenterDrain, DrainState, EXPIRES_HOURS_MAX, Practice, PracticeOutcome,
         PracticeResult, STEP_PERCENT, TEXT_LEN_MAX,
@@ -279,7 +278,8 @@ fn start(
         ));
     }
     let services: Vec<String> = services.iter().map(|name| name.to_lowercase()).collect();
-    let is_same = services.iter().collect_set() == known.services.iter().collect_set();
+    let is_same =
+        services.iter().collect::<BTreeSet<_>>() == known.services.iter().collect::<BTreeSet<_>>();
     if known.share > 0 && !is_same && !over.is_zero() {
         return Err(format!(
             "the lookups of added or removed services would move at once, because {} % have moved: \

@@ -16,7 +16,6 @@ use api::{
 use host::blocking::in_place;
 use topology::{
     Datacenter,
-    collect::CollectTree,
     drain::{DatacenterDrain, DrainState, Practice, PracticeOutcome, PracticeResult},
     letter_case::is_same_name,
 };
@@ -193,7 +192,7 @@ impl FailoverRequests {
         let Some(practice) = drain.practice.as_mut().filter(is_new) else { return };
         let view = self.failover.view();
         let checks = practice.checks.iter().flat_map(|name| view.checks_named(name));
-        let owners: BTreeSet<String> = checks.map(|(owner, _)| owner).collect_set();
+        let owners: BTreeSet<String> = checks.map(|(owner, _)| owner).collect();
         practice.owners = (owners.len() <= CHECK_OWNERS_MAX).then(|| owners.into_iter().collect());
     }
 }

@@ -11,12 +11,12 @@
 //! - two services report them with different tokens;
 //! - the token needs no confirmation ([`Reporter::Trusted`]), and the service itself does not contradict it.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::catalog::Text;
 use serde::{Deserialize, Serialize};
 use state::caller_limits::LimitKey;
-use topology::{collect::CollectTree, duration::millis};
+use topology::duration::millis;
 
 /// The number of samples that are kept for each observer. Errors must last through all of them before lookups
 /// move.
@@ -187,7 +187,7 @@ fn voices<'a>(observers: impl Iterator<Item = &'a Observer>) -> usize {
         let caller = observer.caller.as_ref()?;
         Some((observer.reporter, (observer.reporter == Reporter::Trusted).then_some(caller)))
     });
-    voices.collect_set().len()
+    voices.collect::<BTreeSet<_>>().len()
 }
 
 /// Returns the lowest error rate that any reporting service has over its last `samples` samples, or

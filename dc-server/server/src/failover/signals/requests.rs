@@ -30,7 +30,6 @@ use state::{
 use tokio::time::Instant;
 use topology::{
     Datacenter,
-    collect::CollectTree,
     hash::{hash, short_hash},
 };
 
@@ -148,12 +147,7 @@ impl FailoverRequests {
     /// service, so only targets with instances count.
     pub(super) fn suspects(&self, view: &FederationView) -> BTreeSet<LimitKey> {
         let mut table = self.failover.signals.errors.lock();
-        table
-            .suspects()
-            .filter(|key| is_registered(view, key))
-            .take(TARGETS_MAX)
-            .cloned()
-            .collect_set()
+        table.suspects().filter(|key| is_registered(view, key)).take(TARGETS_MAX).cloned().collect()
     }
 
     fn observers(&self, keys: BTreeSet<LimitKey>) -> Vec<TargetObservers> {

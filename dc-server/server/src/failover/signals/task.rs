@@ -23,7 +23,7 @@ use state::{
     command::support::CommandGroup,
 };
 use tokio::{task::yield_now, time::Instant};
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 use tracing::warn;
 
 use super::{
@@ -206,7 +206,7 @@ impl SignalRecorder {
             .caller_limits()
             .all()
             .filter_map(|(key, it)| Some((key.clone(), it.errors?)));
-        let mut moves = stored_moves.into_iter().collect_map();
+        let mut moves: BTreeMap<_, _> = stored_moves.into_iter().collect();
         memory.moves.retain(|key, (seen, _)| moves.get(key) == Some(seen));
         let mut keys = self.requests.suspects(view);
         keys.extend(

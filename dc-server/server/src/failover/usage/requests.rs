@@ -16,7 +16,7 @@ use api::{
     rpc::{Answer, Operation, RpcError, RpcRequest, operation::FederationScope},
 };
 use tokio::time::Instant;
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 
 use crate::{
     context::{
@@ -55,8 +55,7 @@ impl FailoverRequests {
         );
         let others = others.into_iter().map(|(dc, answer)| (dc, answer.and_then(|it| decode(&it))));
         let all = others.chain([(self.context.home.clone(), Ok(local))]);
-        all.map(|(dc, report)| (dc, report.map(Arc::new).map_err(|it| it.to_string())))
-            .collect_map()
+        all.map(|(dc, report)| (dc, report.map(Arc::new).map_err(|it| it.to_string()))).collect()
     }
 
     /// Answers [`Operation::RemoteUsage`] with the usage report of this server if `scope` is

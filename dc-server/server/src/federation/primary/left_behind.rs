@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use state::{ReplicatedState, acl::AclTable};
 use tokio::time::Instant;
-use topology::{Datacenter, collect::CollectTree};
+use topology::Datacenter;
 
 use crate::context::{Context, access::HIDDEN, decode, forward::GATHER_TIMEOUT, json};
 
@@ -262,8 +262,7 @@ impl Candidate<'_> {
     fn missing_auth_methods(&self, known: &[&Holdings]) -> BTreeSet<Text> {
         let acl = self.state.acl();
         let tokens = acl.global().of_kind(TOKEN).filter_map(|record| record.definition.as_token());
-        let mut methods: BTreeSet<Text> =
-            tokens.map(|token| token.auth_method.clone()).collect_set();
+        let mut methods: BTreeSet<Text> = tokens.map(|token| token.auth_method.clone()).collect();
         methods.retain(|name| {
             let mut remote = known.iter().flat_map(|holdings| &holdings.auth_methods);
             !name.is_empty()

@@ -3,7 +3,7 @@
 //! A terminating gateway stands for the instances behind it: a selection applies to these, and it is
 //! only returned while one of them is not critical. So subsets and failover work as with sidecars.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use api::{
     catalog::{CheckStatus, Selection, Text, fold},
@@ -14,7 +14,7 @@ use api::{
 use bytes::Bytes;
 use serde_json::json;
 use state::catalog::{Catalog, CatalogHost, CatalogInstance, connect_group};
-use topology::{collect::CollectTree, letter_case::is_same_name};
+use topology::letter_case::is_same_name;
 
 use super::{PlacedInstance, RecordSelector, ServiceTags, checks_at};
 use crate::query::visibility::Visibility;
@@ -125,7 +125,7 @@ impl RecordSelector<'_> {
 pub(super) fn services(catalog: &Catalog, gateway: &Text, visibility: &Visibility<'_>) -> Bytes {
     let is_own = |name: &str| is_same_name(name, gateway) && visibility.shows_service(name);
     let own = catalog.gateways().all().filter(|it| is_own(&it.gateway));
-    let mut names = own.map(|it| (fold(&it.service), it.service.clone())).collect_map();
+    let mut names: BTreeMap<_, _> = own.map(|it| (fold(&it.service), it.service.clone())).collect();
     if names.remove(WILDCARD).is_some() {
         for instance in catalog.hosts().flat_map(CatalogHost::instances) {
             let service = &instance.service().value;

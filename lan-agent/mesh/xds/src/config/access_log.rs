@@ -4,7 +4,6 @@ use api::config_entry::access_logs::{AccessLogSink, AccessLogs};
 use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
-use topology::collect::CollectTree;
 
 use super::tls::inline;
 use crate::{
@@ -61,7 +60,7 @@ fn convert(value: &Value) -> StructValue {
         number_value: value.as_f64(),
         bool_value: value.as_bool(),
         struct_value: value.as_object().map(|fields| Struct {
-            fields: fields.iter().map(|(key, it)| (key.clone(), convert(it))).collect_map(),
+            fields: fields.iter().map(|(key, it)| (key.clone(), convert(it))).collect(),
         }),
         list_value: value
             .as_array()

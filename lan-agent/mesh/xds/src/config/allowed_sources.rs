@@ -13,7 +13,6 @@ use api::{
 };
 use certs::mesh::tls::source_hint;
 use discovery::intentions::Rules;
-use topology::collect::CollectTree;
 
 use super::{
     matcher,
@@ -54,7 +53,8 @@ pub(super) fn matchers(rules: &Rules) -> Vec<StringMatcher> {
     let named = named.into_iter().filter(|it| it.source_name.len() <= NAME_LEN_MAX);
     let (allowed, denied): (Vec<_>, Vec<_>) = named.partition(|it| is_allowed(it));
     let patterns = if others.map_or(rules.default == DefaultPolicy::Allow, is_allowed) {
-        let names = denied.iter().map(|it| spellings::letters(&it.source_name)).collect_set();
+        let names: BTreeSet<_> =
+            denied.iter().map(|it| spellings::letters(&it.source_name)).collect();
         all_except(&Vec::from_iter(names))
     } else {
         let names: Vec<_> = allowed.iter().map(|it| spellings::pattern(&it.source_name)).collect();

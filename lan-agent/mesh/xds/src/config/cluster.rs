@@ -19,7 +19,6 @@ use discovery::{
     settings::LocalTarget,
     upstream::{Limits, PassiveHealthCheck},
 };
-use topology::collect::CollectTree;
 
 use super::{
     Builder,
@@ -133,7 +132,7 @@ impl Builder<'_> {
             HostSource::Local(LocalTarget::None) => vec![Reachable::new()],
             HostSource::Local(LocalTarget::Tcp(addr)) => {
                 let addrs = self.proxy.inputs.addresses(addr).into_iter();
-                vec![addrs.map(|addr| ((addr, own.clone()), (1, String::new()))).collect_map()]
+                vec![addrs.map(|addr| ((addr, own.clone()), (1, String::new()))).collect()]
             }
             HostSource::Local(LocalTarget::Socket(path)) => {
                 return vec![vec![Host {
@@ -164,9 +163,9 @@ impl Builder<'_> {
     fn look_up(&mut self, query: &InstanceQuery, routing: &Routing) -> Reachable {
         let instances = self.proxy.inputs.instances(query).unwrap_or_default();
         let dcs: BTreeSet<&str> =
-            instances.iter().filter_map(|it| routing.gateway_dc(it)).collect_set();
+            instances.iter().filter_map(|it| routing.gateway_dc(it)).collect();
         let gateways: Gateways<'_> =
-            dcs.into_iter().filter_map(|dc| Some((dc, self.gateways(dc)?))).collect_map();
+            dcs.into_iter().filter_map(|dc| Some((dc, self.gateways(dc)?))).collect();
         let routing = routing.with_healthy_subsets(|query| self.proxy.inputs.instances(query));
         self.resolve(routing.endpoints(&instances, &gateways))
     }

@@ -8,7 +8,6 @@ use discovery::{
     ingress_ports::{HEAD_TIMEOUT, HostRoutes, IngressListener, IngressPort},
     upstream::UpstreamOptions,
 };
-use topology::collect::CollectTree;
 
 use super::{Builder, listener, route, tls, upstream::Forwarding};
 use crate::{
@@ -117,7 +116,7 @@ impl Builder<'_> {
         all.filter(|(domain, _)| {
             domain.matches('*').count() <= 1 && !domain.contains(char::is_control)
         })
-        .collect_map()
+        .collect()
     }
 
     fn ingress_upstream(

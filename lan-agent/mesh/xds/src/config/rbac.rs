@@ -15,7 +15,6 @@ use api::{
     },
 };
 use discovery::intentions::Rules;
-use topology::collect::CollectTree;
 
 use super::{matcher, tls};
 use crate::messages::{
@@ -41,7 +40,7 @@ pub(super) fn rules(rules: &Rules) -> RbacRules {
     let permissions = vec![Permission { any: Some(true) }];
     let policy = (!allowed.is_empty()).then_some(RbacPolicy { permissions, principals: allowed });
     RbacRules {
-        policies: policy.map(|policy| ("intentions".to_owned(), policy)).into_iter().collect_map(),
+        policies: policy.map(|policy| ("intentions".to_owned(), policy)).into_iter().collect(),
     }
 }
 

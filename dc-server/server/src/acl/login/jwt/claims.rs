@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use api::catalog::Text;
 use serde_json::Value;
 use time::OffsetDateTime;
-use topology::{collect::CollectTree, duration};
+use topology::duration;
 
 use super::super::{VerifiedIdentity, identity::IdentityKind};
 
@@ -139,8 +139,8 @@ impl ClaimMappings {
         let lists = self.lists.values().map(|name| (name.as_str().into(), Vec::new()));
         VerifiedIdentity {
             kind: IdentityKind::Claims,
-            values: values.collect_map(),
-            lists: lists.collect_map(),
+            values: values.collect(),
+            lists: lists.collect(),
         }
     }
 

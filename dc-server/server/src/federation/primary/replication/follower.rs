@@ -6,13 +6,15 @@ use std::{
 };
 
 use api::rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest};
-use host::blocking;
 use lan_agent::servers::rpc_client::RpcClient;
 use raft::{RaftError, ReadConsistency};
 use rand::{SeedableRng, rngs::SmallRng};
 use serde_json::Value;
 use state::{LogCommand, WriteOp, record_table::changes::RecordChanges};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
 use topology::{Primary, backoff::Backoff};
 use tracing::{debug, info, warn};
 
@@ -208,7 +210,7 @@ impl<'a> PrimaryFollower<'a> {
         let len = body.len();
         let compare = move || table.compare(&state, &body, index);
         let comparison = if len > LARGE_LEN {
-            blocking::spawn(compare).await.map_err(InvalidResponse::new)??
+            spawn_blocking(compare).await.map_err(InvalidResponse::new)??
         } else {
             compare()?
         };

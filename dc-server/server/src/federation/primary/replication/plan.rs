@@ -19,7 +19,7 @@
 //! its own, or the primary was rebuilt. If both have a record with the same name, the primary's
 //! wins, unless it only comes from the primary's configuration.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::{catalog::Text, config_entry::ConfigEntryDefinition};
 use bytes::Bytes;
@@ -31,7 +31,6 @@ use state::{
         changes::{Change, ChangeKind, ChangeTime, RecordChanges},
     },
 };
-use topology::collect::CollectTree;
 
 /// Size at which a new command is started: all entries together may exceed the limit of one
 /// command.
@@ -74,7 +73,7 @@ pub(super) fn plan<D: RecordDefinition>(
 ) -> SyncPlan {
     let SyncPlan { mut pull, mut push } = SyncPlan::default();
     let is_related = shares_history(local, primary);
-    for key in record_keys(local).chain(record_keys(primary)).collect_set() {
+    for key in record_keys(local).chain(record_keys(primary)).collect::<BTreeSet<_>>() {
         match (local.latest_change(&key), primary.latest_change(&key)) {
             (Some(_), Some(_)) if is_in_sync(local, primary, &key) => {}
             (Some(ours), Some(theirs))

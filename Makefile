@@ -1,13 +1,15 @@
 # make demo              run a drill that loses one of three local datacenters, and write a report
 # make release           build the static binary target/static/x86_64-unknown-linux-gnu/release/causeway
+# make optimized         the same in .../optimized/causeway, without link-time optimisation; rebuilds quickly
 # make release-aarch64   the same for arm64; on an arm64 machine, release-x86_64 builds for the other architecture
 # make dist              build programs, packages and images for ARCHITECTURES (x86_64 aarch64) in target/dist
 #                        (docs/start/installation.md)
 # make dist-kubernetes   add the Helm chart and the image of its controller to target/dist (docs/start/kubernetes.md)
 #
-# The three levels of checks (docs/internals/contributing.md):
-# make check             after each step: format, lints, unit tests, short simulations
-# make test              unit tests, all simulations, real processes; CI runs it after `make verify`
+# The levels of checks (docs/internals/contributing.md):
+# make check             after each step: format, lints, `make test`
+# make test              unit tests, short simulations, and the main uses with real processes
+# make test-all          also the other simulations and tests with processes, which `make test-rest` runs alone
 # make release-check     before a release: all that CI leaves out; needs root and Docker, and can be resumed
 #
 # make compose           test the image with docs/start/containers.md and with files for Consul's image; CI runs it
@@ -23,7 +25,8 @@
 #                        Traefik, Envoy, Nomad, Patroni with PostgreSQL, the DNS servers of docs/use/dns.md, and the commands
 #                        of docs/start/three-datacenters.md with Prometheus
 # make guides            run the commands of the guides
-# make compare           send generated requests to this build, the last two releases and Consul; ONLY selects endpoints
+# make compare           run generated requests, configurations and commands with this build, the last two releases and
+#                        Consul; ONLY selects endpoints
 # make migration-test    move a datacenter from Consul to Causeway and back, with the commands of docs/start/migration.md
 # make upgrade-test      upgrade from each release under load, and open its data
 # make aws-test          test auto-join and snapshots in S3 against moto
@@ -34,7 +37,7 @@
 # make fuzz              fuzz every parser of untrusted data for FUZZ_SECONDS (60) each
 # make advisories        check the dependencies for known vulnerabilities
 #
-# make optimized         build the release, and beside it the programs that benchmarks need
+# make benchmarks        build the release, and beside it the programs that benchmarks need
 # make bench             run the comparisons in ONLY, and write their tables to docs/reference/measurements.md; ONLY=list lists them
 # make bench-NAME        the same as ONLY=NAME
 # make drills            run every drill five times on three plans for docs/reference/drill-results.md; an hour, can be resumed
@@ -43,13 +46,17 @@
 
 CARGO ?= cargo
 TARGET := $(shell rustc -vV | sed -n 's/^host: //p')
-RELEASE := target/static/$(TARGET)/release/causeway
+# The cargo profile of `make release`, `make dist` and `make bench`.
+PROFILE = release
+RELEASE = target/static/$(TARGET)/$(PROFILE)/causeway
 MACHINE := $(firstword $(subst -, ,$(TARGET)))
 SUPPORTED_ARCHITECTURES := x86_64 aarch64
 ARCHITECTURES ?= $(SUPPORTED_ARCHITECTURES)
 CROSS_RELEASES := $(addprefix release-,$(filter-out $(MACHINE),$(SUPPORTED_ARCHITECTURES)))
-release_for = $(if $(filter $(MACHINE),$1),$(RELEASE),target/static/$1-unknown-linux-gnu/release/causeway)
+release_for = $(if $(filter $(MACHINE),$1),$(RELEASE),target/static/$1-unknown-linux-gnu/$(PROFILE)/causeway)
 TESTED := $(or $(BINARY),target/debug/causeway)
+# Cargo builds these tests only by name (dc-server/Cargo.toml).
+LONG_TESTS := --test simulation --test processes
 # The controller for Kubernetes is a workspace of its own.
 KUBERNETES := --manifest-path lan-agent/kubernetes/Cargo.toml
 KUBERNETES_BUILD := --locked $(KUBERNETES) --target-dir target/kubernetes
@@ -59,23 +66,20 @@ TOOLS := $(CURDIR)/target/tools
 export PATH := $(PATH):$(TOOLS)/bin
 export PYTHONDONTWRITEBYTECODE := 1
 
-.PHONY: demo release dist build envoy nextest check test release-check verify fmt clippy doc python generated shellcheck \
+.PHONY: demo release dist build envoy nextest check test test-rest test-all release-check verify fmt clippy doc python generated shellcheck \
 	deny fix soak seed add-release tested static clients migration-test upgrade-test alerts containers dist-test fuzz \
-	advisories optimized bench drills screenshots guides reference compose aws-test compare dist-tools arm64-drill \
+	advisories optimized benchmarks bench drills screenshots guides reference compose aws-test compare dist-tools arm64-drill \
 	controller controller-test dist-kubernetes kubernetes release-$(MACHINE) $(CROSS_RELEASES)
 
-# Name a package: without one, cargo adds the features that the crate `tests` needs.
 demo:
-	$(CARGO) build --locked --package dc-server --bin causeway --config .cargo/demo.toml
-	target/debug/causeway drill lose-datacenter
+	$(CARGO) run --locked -- drill lose-datacenter
 
 # See .cargo/config.toml.
-release $(CROSS_RELEASES) optimized: export AWS_LC_SYS_NO_JITTER_ENTROPY = 0
+release $(CROSS_RELEASES) benchmarks: export AWS_LC_SYS_NO_JITTER_ENTROPY = 0
 
 # Separate target directory: the different RUSTFLAGS would otherwise rebuild everything. CPU profiles need frame pointers.
-# Name a package: without one, cargo adds the features that the crate `tests` needs, such as tokio's simulated clock.
 BUILD_RELEASE = RUSTFLAGS='-C target-feature=+crt-static -C force-frame-pointers=yes --cfg getrandom_backend="linux_getrandom"' \
-	$(CARGO) build --locked --release --target $(TARGET) --target-dir target/static
+	$(CARGO) build --locked --profile $(PROFILE) --target $(TARGET) --target-dir target/static
 
 # Only dc-server/src/main.rs reads the revision. Sources without a repository of their own have none.
 ifneq ($(wildcard .git),)
@@ -83,7 +87,10 @@ release $(CROSS_RELEASES): export CAUSEWAY_REVISION = $(shell git rev-parse --sh
 release $(CROSS_RELEASES): export CAUSEWAY_BUILD_DATE = $(shell TZ=UTC git log -1 --date=format-local:%Y-%m-%dT%H:%M:%SZ --format=%cd)
 endif
 release:
-	$(BUILD_RELEASE) --package dc-server --bin causeway
+	$(BUILD_RELEASE)
+
+optimized: PROFILE = optimized
+optimized: release
 
 release-$(MACHINE): release
 
@@ -92,7 +99,7 @@ $(CROSS_RELEASES): TARGET = $*-unknown-linux-gnu
 $(CROSS_RELEASES): release-%:
 	@tests/tools/install.sh cross-$*
 	if [ -x $(TOOLS)/rust-$*/rustc ]; then export RUSTC=$(TOOLS)/rust-$*/rustc; fi; \
-		$(BUILD_RELEASE) --package dc-server --bin causeway --config 'target.$(TARGET).linker="$*-linux-gnu-gcc"'
+		$(BUILD_RELEASE) --config 'target.$(TARGET).linker="$*-linux-gnu-gcc"'
 
 # Reports what is missing before the long builds start.
 dist-tools:
@@ -111,14 +118,11 @@ controller:
 dist-kubernetes: controller
 	lan-agent/kubernetes/package.sh $(CONTROLLER) target/dist
 
-# All unit tests of the controller are in the crate that does not need kube. tidy reads the licences of the rest.
+# All unit tests of the controller are in the crate that does not need kube.
 controller-test:
-	$(CARGO) fetch --locked $(KUBERNETES) --target $(TARGET)
 	$(CARGO) test $(KUBERNETES_BUILD) --package decisions --lib
 
-check test: controller-test
-
-# The process tests run the binary, so it must be built first.
+# Builds the programs with the features of the tests, so that `make test` reuses the result.
 build:
 	$(CARGO) build --locked --workspace --bins --tests
 
@@ -128,19 +132,20 @@ envoy:
 nextest:
 	@tests/tools/install.sh nextest
 
-check: fmt clippy nextest
-	$(CARGO) nextest run --locked --workspace --lib --test simulation --test tidy --profile check
+check: fmt clippy test
 
-ifneq ($(shell PATH='$(PATH)' command -v cargo-nextest),)
-test: build envoy
-	$(CARGO) nextest run --locked --workspace --tests
-else
-test: build envoy
-	$(CARGO) test --locked --workspace --tests --no-fail-fast -- --test-threads=2
-endif
+test: controller-test
+	@tests/tools/list_skipped.sh $(CARGO) test --locked --workspace --tests --no-fail-fast
 
+test-rest: envoy nextest
+	@tests/tools/list_skipped.sh $(CARGO) nextest run --locked --workspace $(LONG_TESTS)
+
+test-all: test
+	@$(MAKE) --no-print-directory test-rest
+
+release-check: PROFILE = optimized
 release-check:
-	@tests/tools/release_check.sh $(RELEASE)
+	@tests/tools/release_check.sh $(PROFILE) $(RELEASE)
 
 verify: fmt shellcheck python generated clippy doc deny
 
@@ -150,6 +155,7 @@ fmt:
 
 clippy:
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --locked --workspace $(LONG_TESTS) -- -D warnings
 	$(CARGO) clippy $(KUBERNETES_BUILD) --workspace --all-targets --no-default-features -- -D warnings
 
 doc:
@@ -185,6 +191,7 @@ fix:
 	@tests/tools/install.sh python
 	$(TOOLS)/python/bin/python lan-agent/mesh/xds/messages.py
 	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace --all-targets
+	$(CARGO) clippy --fix --allow-dirty --allow-staged --workspace $(LONG_TESTS)
 	$(CARGO) clippy --fix --allow-dirty --allow-staged $(KUBERNETES_BUILD) --workspace --all-targets --no-default-features
 	$(CARGO) fmt --all
 	$(CARGO) fmt $(KUBERNETES) --all
@@ -197,7 +204,7 @@ soak: nextest
 seed: nextest
 	@tests/tools/seed.sh "$(TEST)" "$(SEED)"
 
-reference: build nextest
+reference: nextest
 	UPDATE=1 $(CARGO) nextest run --locked --workspace --lib --test processes reference:: openapi::
 
 add-release: nextest
@@ -278,12 +285,12 @@ advisories:
 	$(CARGO) fetch --locked $(KUBERNETES)
 	$(CARGO) deny --locked --offline $(KUBERNETES) check --config .deny.toml
 
-optimized: release
+benchmarks: release
 	$(BUILD_RELEASE) -p lan-agent --examples
 
 bench:
 	@tests/bench/run.py --only "$(ONLY)" --check-names
-	$(if $(filter list,$(ONLY)),,$(MAKE) optimized)
+	$(if $(filter list,$(ONLY)),,$(MAKE) benchmarks)
 	$(if $(filter list,$(ONLY)),,tests/bench/run.py --binary $(RELEASE) --only "$(ONLY)" $(if $(filter-out 0,$(QUICK)),--quick) -- $(BENCH_FLAGS))
 
 bench-%:

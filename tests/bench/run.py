@@ -131,7 +131,7 @@ def check(chosen: Sequence[Comparison], config: Config) -> None:
     examples = [config.example(name) for comparison in chosen for name in comparison.examples.values()]
     for program in (config.binary, *examples):
         if not (program.is_file() and os.access(program, os.X_OK)):
-            hint = "`make optimized` builds the binary and its examples"
+            hint = "`make benchmarks` builds the binary and its examples"
             raise FileNotFoundError(f"cannot run {program}: it is missing or not executable; {hint}")
     if not os.access(config.page.parent, os.W_OK):
         raise PermissionError(f"cannot write {config.page}: its directory is missing or not writable")

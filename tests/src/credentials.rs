@@ -3,6 +3,8 @@
 //! Uses Ed25519, because its signatures and certificates have a constant length, and clocks that
 //! start at given times. Both keep the packets of a seed reproducible.
 
+use std::sync::{Arc, OnceLock};
+
 use certs::{
     ca::{Authority, CertificateSubject, KeyAlgorithm},
     identity::{Identity, IdentityDomains},
@@ -18,6 +20,12 @@ const VALID_FROM: OffsetDateTime =
 const VALID_DAYS: u32 = 13_000;
 
 pub struct Credentials(Authority);
+
+/// Returns the authority of all simulations in this process. Its certificates differ between runs, but not their lengths.
+pub fn credentials() -> Arc<Credentials> {
+    static CREDENTIALS: OnceLock<Arc<Credentials>> = OnceLock::new();
+    CREDENTIALS.get_or_init(Arc::default).clone()
+}
 
 impl Credentials {
     pub fn new() -> Self {

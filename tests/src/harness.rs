@@ -17,6 +17,7 @@ pub mod block;
 pub mod client;
 pub mod cluster;
 pub mod dns;
+pub mod drill;
 pub mod gateway;
 pub mod namespaces;
 pub mod object_storage;
@@ -24,7 +25,14 @@ pub mod relay;
 pub mod signal;
 pub mod timeouts;
 
-use std::{env, path::PathBuf, time::Duration};
+use std::{
+    env,
+    fs::File,
+    io::{self, Write},
+    path::PathBuf,
+    thread,
+    time::Duration,
+};
 
 use tokio::time::Instant;
 
@@ -39,7 +47,7 @@ const DELAY_PARTS: u32 = 20;
 ///
 /// # Panics
 ///
-/// If the binary does not exist. Cargo does not build binaries of other packages for a test.
+/// If the binary does not exist. Cargo builds it before the tests of `dc-server`, but not for the programs of this crate.
 pub fn binary() -> PathBuf {
     if let Some(path) = env::var_os("CAUSEWAY_BINARY") {
         return path.into();
@@ -50,18 +58,28 @@ pub fn binary() -> PathBuf {
     let found = found.find(|path| path.is_file());
     found.unwrap_or_else(|| {
         let program = program.display();
-        panic!("no causeway near {program}: run `make build` or `cargo build --workspace --bins`")
+        panic!("no causeway near {program}: run `cargo build`")
     })
 }
 
-/// Reports that a test cannot run as intended, because this machine lacks something.
+/// Reports that a test cannot run as intended, because this machine lacks something. Test runners hide the output of
+/// a test that passes, so the report goes to the file `SKIPPED_TESTS`, which `make` prints in its summary.
 ///
 /// # Panics
 ///
 /// If `CI` is set: there, every test must run.
 pub fn skip(reason: &str) {
     assert!(env::var_os("CI").is_none(), "CI skips no test: {reason}");
-    println!("skipped: {reason}");
+    let test = thread::current();
+    let line = format!("{}: {reason}\n", test.name().unwrap_or("a test"));
+    match env::var_os("SKIPPED_TESTS") {
+        Some(path) => {
+            let mut file = File::options().create(true).append(true).open(path).unwrap();
+            file.write_all(line.as_bytes()).unwrap();
+        }
+        // Unlike `eprint!`, this is not captured by `cargo test`.
+        None => io::stderr().write_all(format!("skipped {line}").as_bytes()).unwrap(),
+    }
 }
 
 /// Polls until `ask` succeeds; panics after `timeout` with the last error.

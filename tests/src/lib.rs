@@ -34,3 +34,10 @@ pub mod simulated_federation;
 pub mod source;
 pub mod tree_history;
 pub mod workload;
+
+use std::path::Path;
+
+/// Returns the top directory of the repository.
+pub fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
+}

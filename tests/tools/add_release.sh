@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Records the stored data and the interface of a release in tests/data and tests/interface. From then on, `make test` and
+# Records the stored data and the interface of a release in tests/data and tests/interface. From then on, `make test-all` and
 # `make upgrade-test` protect it.
 #
 #   tests/tools/add_release.sh COMMIT
@@ -20,7 +20,7 @@ for dir in tests/data/*/; do
   fi
 done
 binary=$(tests/tools/release_binary.sh "$release")
-run() { ${CARGO:-cargo} nextest run --locked --workspace --no-capture "$@"; }
+run() { ${CARGO:-cargo} nextest run --locked --workspace --test processes --no-capture "$@"; }
 trap 'rm -rf "tests/data/$release" "tests/interface/$release"' ERR
 set -o errtrace
 RECORD=$release RELEASE_BINARY=$binary run stored_data::

@@ -2,11 +2,11 @@
 # Runs all checks that CI leaves out, with the optimised binary, and ends with a table. A check that has passed is not
 # repeated until a file changes; remove target/release-check to start over.
 #
-#   tests/tools/release_check.sh BINARY       where `make release` puts it
+#   tests/tools/release_check.sh PROFILE BINARY       a cargo profile, and where `make release` puts its binary
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-binary=$1
+profile=$1 binary=$2
 # These need the processors. The others mostly wait, so their groups run at the same time. soak only gets the time that the others
 # leave, so it starts late.
 first=(release dist advisories fuzz compare kubernetes)
@@ -22,7 +22,7 @@ tests/tools/get_envoy.sh
 
 # Identifies the contents of all files, whether they are committed or not.
 sources=$(git ls-files --cached --others --exclude-standard -z | sort -zu | { xargs -0 sha256sum 2>/dev/null || true; } | sha256sum)
-dir=target/release-check/${sources:0:12}
+dir=target/release-check/$profile-${sources:0:12}
 mkdir -p "$dir"
 rm -f "$dir"/*.FAILED
 [ -x "$binary" ] || rm -f "$dir/release.passed"
@@ -34,7 +34,7 @@ run() { # CHECK...: writes the seconds of each one to a file that is named after
     [ "$check" = release ] || [ -e "$dir/release.passed" ] || continue
     echo "$(date +%T) make $check >$dir/$check.log"
     began=$SECONDS result=passed
-    make "$check" BINARY="$binary" FUZZ_SECONDS=5 MINUTES=10 >"$dir/$check.log" 2>&1 || result=FAILED
+    make "$check" PROFILE="$profile" BINARY="$binary" FUZZ_SECONDS=5 MINUTES=10 >"$dir/$check.log" 2>&1 || result=FAILED
     echo $((SECONDS - began)) >"$dir/$check.$result"
     [ $result = passed ] || tail -n 20 "$dir/$check.log"
   done
@@ -45,7 +45,7 @@ run "${first[@]}"
 for release in tests/data/*/; do tests/tools/release_binary.sh "$(basename "$release")" >/dev/null 2>&1 || true; done
 # Unlike `&`, xargs lets the checks receive SIGINT.
 export -f run
-export dir binary
+export dir profile binary
 # shellcheck disable=SC2016 # The inner shell expands it.
 printf '%s\n' "${groups[@]}" | xargs -L 1 -P 0 bash -c 'run "$@"' bash
 

@@ -17,6 +17,6 @@ first=${BASH_REMATCH[1]} end=${BASH_REMATCH[3]}
 
 log=$(mktemp)
 trap 'rm "$log"' EXIT
-SEED=$2 SOAK_LOG=$log ${CARGO:-cargo} nextest run --locked --workspace --lib --test simulation --profile soak --no-capture "$1"
+SEED=$2 SOAK_LOG=$log ${CARGO:-cargo} nextest run --locked --workspace --lib --test short_simulation --test simulation --profile soak --no-capture "$1"
 [ -s "$log" ] || fail "no test with '$1' in its name takes a seed"
 sed 's/^started \(.*\) /passed: \1, seed /' "$log"

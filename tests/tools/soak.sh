@@ -23,7 +23,7 @@ unset SEED
 
 # The archive keeps the tests as they are now, so that work on the sources can go on.
 trap 'rm -rf "$dir/tests.tar.zst" "$dir/target"' EXIT
-${CARGO:-cargo} nextest archive --locked --workspace --lib --test simulation --zstd-level=-7 --archive-file "$dir/tests.tar.zst"
+${CARGO:-cargo} nextest archive --locked --workspace --lib --test short_simulation --test simulation --zstd-level=-7 --archive-file "$dir/tests.tar.zst"
 tests=(--archive-file "$dir/tests.tar.zst" --extract-to "$dir")
 
 random_faults='^(random_faults|random_lines|operators|locks|drain|failover|forecasts|shares|signals|primary|disk|sites|lines|rolling_restarts)::'

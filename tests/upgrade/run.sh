@@ -13,9 +13,9 @@ new=$(realpath "$1")
 upgrade() { # NAME BINARY
   echo "upgrading from $1"
   "$new" drill rolling-upgrade -from="$2" -report="reports/upgrade/$1"
-  # The first release has neither ACLs nor sessions. `make test` opens all that it stores.
+  # The first release has neither ACLs nor sessions. `make test-all` opens all that it stores.
   if "$2" acl -help >/dev/null 2>&1; then
-    RELEASE_BINARY=$2 CAUSEWAY_BINARY=$new ${CARGO:-cargo} nextest run --locked --workspace stored_data::
+    RELEASE_BINARY=$2 CAUSEWAY_BINARY=$new ${CARGO:-cargo} nextest run --locked --workspace --test processes stored_data::
   fi
 }
 

@@ -39,6 +39,11 @@ pub struct DatacenterSpec {
     pub clients: u8,
 }
 
+/// Returns the plan of a single datacenter.
+pub fn dc1(servers: u8, clients: u8) -> [DatacenterSpec; 1] {
+    [DatacenterSpec { dc: "dc1", servers, clients }]
+}
+
 /// A group of agents. Dropping it stops all processes and then removes their files.
 pub struct Cluster {
     /// All agents. In each datacenter servers come first.

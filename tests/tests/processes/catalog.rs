@@ -4,4 +4,3 @@ mod blocking_queries;
 mod prepared_queries;
 mod registration;
 mod repeated_reads;
-mod services;

@@ -1,6 +1,5 @@
 //! The command line against real agents. Commands of one feature are tested in its folder.
 
-mod commands;
 mod diagnostics;
 mod escaping;
 mod lock;

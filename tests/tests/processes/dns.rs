@@ -1,4 +1,3 @@
-//! The DNS interface: its names, and what resolvers expect of its answers.
+//! What resolvers expect of the DNS interface. `main_uses` tests its names.
 
 mod clients;
-mod names;

@@ -11,7 +11,6 @@ mod multi_datacenter_lookups;
 mod name_conflicts;
 mod primary_features;
 mod promotion;
-mod remote_requests;
 mod removal;
 mod status;
 mod wan_addresses;

@@ -2,7 +2,7 @@
 //! packets.
 //!
 //! Each test has its own loopback addresses, directories and certificates, and removes them; see
-//! `tests::harness`. The tests need `target/PROFILE/causeway`, which `make build` creates.
+//! `tests::harness`. `make test-all` runs them with nextest, which runs the heavy ones alone.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
 
 mod acl;
@@ -19,8 +19,4 @@ mod mesh;
 mod security;
 mod ui;
 
-use tests::harness::cluster::DatacenterSpec;
-
-fn dc1(servers: u8, clients: u8) -> [DatacenterSpec; 1] {
-    [DatacenterSpec { dc: "dc1", servers, clients }]
-}
+use tests::harness::cluster::dc1;

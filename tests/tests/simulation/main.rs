@@ -5,7 +5,6 @@
 //! `tests::simulated_cluster`.
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
 
-mod agents;
 mod clients;
 mod coordinates;
 mod detection;
@@ -14,7 +13,6 @@ mod events;
 mod failover;
 mod federation;
 mod forecasts;
-mod frozen_servers;
 mod gossip_keys;
 mod idle_agents;
 mod lan_pool;
@@ -28,7 +26,6 @@ mod random_lines;
 mod remote_locks;
 mod rolling_restarts;
 mod second_clusters;
-mod sessions;
 mod shares;
 mod signals;
 mod silent_server;
@@ -36,12 +33,4 @@ mod sites;
 mod snapshots;
 mod traffic;
 
-use std::sync::{Arc, OnceLock};
-
-use tests::credentials::Credentials;
-
-/// Certificates are created once. Their contents differ between runs, but not their lengths.
-fn credentials() -> Arc<Credentials> {
-    static CREDENTIALS: OnceLock<Arc<Credentials>> = OnceLock::new();
-    CREDENTIALS.get_or_init(Arc::default).clone()
-}
+use tests::credentials::credentials;

@@ -1,6 +1,6 @@
 //! WAN traffic of an idle federation.
 //!
-//! `DATACENTERS=100 SERVERS=1 cargo nextest run -p tests idle_federation --no-capture` measures
+//! `DATACENTERS=100 SERVERS=1 cargo nextest run --test simulation idle_federation --no-capture` measures
 //! another size.
 
 use std::time::Duration;

@@ -11,10 +11,9 @@ mod repository;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
-    path::{Path, PathBuf},
 };
 
-use tests::source::Source;
+use tests::{root, source::Source};
 
 /// Maximum lines per file, without tests. Above 500 only if the topic is whole.
 const FILE_LINES_MAX: usize = 700;
@@ -63,7 +62,9 @@ const CRATES: [(&str, &[&str]); 23] = [
     (
         "dc-server",
         &[
+            "tests",
             "seeds",
+            "simulated-network",
             "topology",
             "certs",
             "api",
@@ -121,7 +122,11 @@ const CRATE_OWNERS: [(&[&str], &[&str], &str); 5] = [
         &["raft", "tests"],
         "its versions are incompatible with each other: only the crate raft uses it",
     ),
-    (&["rmp-serde"], &["topology"], "it compiles its parser for each type: use topology::msgpack"),
+    (
+        &["rmp-serde"],
+        &["topology"],
+        "structs must be encoded with their field names: use topology::msgpack",
+    ),
     (&["foca"], &["topology"], "only topology::gossip uses it: use its GossipEngine"),
     (
         &["ring", "openssl", "native-tls", "lazy_static", "once_cell"],
@@ -150,10 +155,6 @@ const IMPURE_NAMES: [&str; 12] = [
 const GENERIC_NAMES: [&str; 9] =
     ["utils", "util", "common", "helpers", "helper", "misc", "types", "manager", "mod"];
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace").into()
-}
-
 /// Tells whether Git ignores a file: the output of builds and drills.
 fn is_ignored(name: &str) -> bool {
     name == ".git" || name == "reports" || name == "__pycache__" || name.starts_with("target")
@@ -163,7 +164,7 @@ fn is_ignored(name: &str) -> bool {
 fn files() -> Vec<String> {
     let root = root();
     let mut found = Vec::new();
-    let mut pending = vec![root.clone()];
+    let mut pending = vec![root.to_owned()];
     while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(&dir).expect("a readable directory") {
             let path = entry.expect("a readable entry").path();
@@ -172,7 +173,7 @@ fn files() -> Vec<String> {
                 (true, _) => {}
                 (false, true) => pending.push(path),
                 (false, false) => {
-                    let below = path.strip_prefix(&root).expect("a path below the root");
+                    let below = path.strip_prefix(root).expect("a path below the root");
                     found.push(below.to_string_lossy().into_owned());
                 }
             }
@@ -184,7 +185,7 @@ fn files() -> Vec<String> {
 
 fn sources() -> Vec<Source> {
     let paths = files().into_iter().filter(|path| path.ends_with(".rs"));
-    paths.map(|path| Source::read(&root(), &path).expect("readable source")).collect()
+    paths.map(|path| Source::read(root(), &path).expect("readable source")).collect()
 }
 
 /// Returns the directory of a crate.
@@ -523,7 +524,12 @@ fn no_unfinished_code_is_committed() {
 #[test]
 fn process_tests_use_the_common_timeouts() {
     let mut violations = Vec::new();
-    for source in sources().iter().filter(|it| it.path.starts_with("tests/tests/processes")) {
+    let has_processes = |source: &&Source| {
+        ["tests/tests/processes", "tests/tests/main_uses"]
+            .iter()
+            .any(|dir| source.path.starts_with(dir))
+    };
+    for source in sources().iter().filter(has_processes) {
         for (number, line) in source.text.lines().enumerate() {
             if line.contains("_MAX: Duration") || line.contains("elapsed() <") {
                 violations.push(format!(

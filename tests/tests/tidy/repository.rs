@@ -133,6 +133,23 @@ fn controller_and_chart_have_the_version_and_lints_of_the_agent() {
     }
 }
 
+#[test]
+fn a_plain_build_has_no_features_for_tests() {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--locked", "--edges=normal", "--prefix=none", "--format={p} {f}"])
+        .current_dir(root())
+        .output()
+        .expect("cargo runs");
+    let tree = String::from_utf8(output.stdout).expect("names are UTF-8");
+    assert!(tree.contains("dc-server"), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let is_for_tests = |word: &str| ["fixtures", "simulation", "test-util"].contains(&word);
+    let lines = tree.lines().filter(|line| line.split([' ', ',']).any(is_for_tests));
+    assert_none(
+        lines.map(|line| format!("{line}: only dev-dependencies may enable this")).collect(),
+    );
+}
+
 /// Checks what `.deny.toml` says of licences and banned crates, so that CI does not need cargo-deny.
 #[test]
 fn dependencies_are_allowed() {
@@ -145,14 +162,7 @@ fn dependencies_are_allowed() {
     let cargo = env::var_os("CARGO").unwrap_or("cargo".into());
     let trees = WORKSPACES.map(|dir| {
         let output = Command::new(&cargo)
-            .args([
-                "tree",
-                "--workspace",
-                "--locked",
-                "--offline",
-                "--prefix=none",
-                "--format={p}|{l}",
-            ])
+            .args(["tree", "--workspace", "--locked", "--prefix=none", "--format={p}|{l}"])
             .current_dir(root().join(dir))
             .output()
             .expect("cargo runs");

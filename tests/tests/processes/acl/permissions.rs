@@ -405,7 +405,7 @@ async fn resolve(agent: &AgentProcess, name: &str, secret: &str) -> Reply {
 }
 
 fn rows() -> Vec<Row> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/interface/permissions.txt");
+    let path = tests::root().join("tests/interface/permissions.txt");
     fs::read_to_string(path).unwrap().lines().map(Row::parse).collect()
 }
 
@@ -413,8 +413,7 @@ fn rows() -> Vec<Row> {
 /// a name. The agent tells which methods exist for the paths in its source.
 async fn endpoints(client: &Client) -> BTreeMap<String, String> {
     let source = ["routes.rs", "acl.rs"].map(|file| {
-        let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../lan-agent/src/http/");
-        fs::read_to_string(format!("{dir}{file}")).unwrap()
+        fs::read_to_string(tests::root().join("lan-agent/src/http").join(file)).unwrap()
     });
     let texts = source.iter().flat_map(|text| text.split('"'));
     let paths = texts.filter(|text| text.starts_with("/v1/"));

@@ -144,8 +144,7 @@ async fn server_with_full_disk_acknowledges_no_unwritten_data() {
     let mut cluster = Cluster::plan(&dc1(1, 0));
     let data = cluster.agents[0].dir.join("small");
     let Some(disk) = SmallDisk::mount(data.clone(), 16) else {
-        eprintln!("skipped: mounting a small disk requires root");
-        return;
+        return tests::harness::skip("mounting a small disk requires root");
     };
     cluster.agents[0].configure(json!({ "data_dir": data.join("data") }));
     cluster.agents[0].configure(json!({ "ui_config": { "enabled": true } }));

@@ -30,7 +30,7 @@ const REQUESTS_WITH_ACLS: &str = include_str!("../../../interface/requests_with_
 
 /// Returns the directories of the releases in `tests/KIND`.
 pub(crate) fn releases(kind: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(kind)).unwrap();
+    let entries = fs::read_dir(tests::root().join("tests").join(kind)).unwrap();
     let paths = entries.map(|entry| entry.unwrap().path());
     let releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
     assert!(!releases.is_empty(), "no releases in tests/{kind}");
@@ -39,7 +39,7 @@ pub(crate) fn releases(kind: &str) -> Vec<PathBuf> {
 
 /// Returns the directory for the release that is being recorded.
 fn recording() -> Option<PathBuf> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("interface").join(env::var_os("RECORD")?);
+    let dir = tests::root().join("tests/interface").join(env::var_os("RECORD")?);
     fs::create_dir_all(&dir).unwrap();
     Some(dir)
 }

@@ -46,7 +46,7 @@ const LOG_FREE_LEN: usize = 4096;
 const SNAPSHOT_ENTRIES: usize = 64;
 
 fn data() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("data")
+    tests::root().join("tests/data")
 }
 
 /// Plans the first `agents`, with the binary of a release or the one under test.

@@ -4,12 +4,12 @@
 use std::{fs, path::Path, process::Child};
 
 use serde_json::Value;
-use tests::harness::signal::send_signal;
-
-use crate::drills::{
-    runs::{drill_command, wait_for_step},
-    topology_runs::TopologyRun,
+use tests::harness::{
+    drill::{drill_command, wait_for_step},
+    signal::send_signal,
 };
+
+use crate::drills::topology_runs::TopologyRun;
 
 const ONE_SERVER: &str = "[[datacenter]]\nname = \"dc1\"\nservers = 1\n";
 

@@ -4,20 +4,19 @@ use std::{fs, net::SocketAddr};
 
 use drills::drill::final_state::is_certificate_error;
 use serde_json::json;
-use tests::harness::{binary, client::Client, timeouts, until};
+use tests::harness::{
+    binary,
+    client::Client,
+    drill::{SAFETY_LIMITS, check_report, drill_command},
+    timeouts, until,
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
     time::timeout,
 };
 
-use crate::{
-    drills::{
-        runs::{SAFETY_LIMITS, check_report, drill_command},
-        topology_runs::TopologyRun,
-    },
-    mesh::envoy::fixture::Envoy,
-};
+use crate::{drills::topology_runs::TopologyRun, mesh::envoy::fixture::Envoy};
 
 /// Like `rotate-ca`, with time limits for a busy machine. `tests/containers/run.sh` kills a datacenter.
 const ROTATION: &str = r#"

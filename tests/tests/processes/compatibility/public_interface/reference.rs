@@ -17,9 +17,7 @@ use std::{
 /// The rest of a page after this line is generated.
 const GENERATED: &str = "<!-- `make reference` writes the rest of this page. -->\n";
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
-}
+use tests::root;
 
 fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap()

@@ -1,11 +1,7 @@
 //! Envoy as a process, and HTTP services and clients around it.
 
 use std::{
-    collections::BTreeMap,
-    convert::Infallible,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    time::Duration,
+    collections::BTreeMap, convert::Infallible, net::SocketAddr, path::PathBuf, time::Duration,
 };
 
 use bytes::Bytes;
@@ -37,8 +33,7 @@ pub(crate) struct EnvoyProcess {
 impl Envoy {
     /// `name` is `oldest` or `newest`. Returns `None` if it is missing, so that the test is skipped.
     pub(crate) fn find(name: &str) -> Option<Self> {
-        let path =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../target/envoy/{name}/envoy"));
+        let path = tests::root().join(format!("target/envoy/{name}/envoy"));
         if path.exists() {
             return Some(Self(path));
         }

@@ -70,7 +70,7 @@ pub fn service(value: &Value) -> Result<ServiceDefinition, DefinitionError> {
     service_with_warnings(value, &IgnoredFields::default())
 }
 
-/// Like [`service`], and adds the fields without effect to `ignored`.
+/// Like [`service()`], and adds the fields without effect to `ignored`.
 pub fn service_with_warnings(
     value: &Value,
     ignored: &IgnoredFields,
@@ -108,7 +108,7 @@ pub fn registration(value: &Value) -> Result<(Text, Registration), DefinitionErr
     registration_with_warnings(value, &IgnoredFields::default())
 }
 
-/// Like [`registration`], and adds the fields without effect to `ignored`.
+/// Like [`registration()`], and adds the fields without effect to `ignored`.
 pub fn registration_with_warnings(
     value: &Value,
     ignored: &IgnoredFields,
@@ -140,7 +140,7 @@ pub fn operation(value: &Value) -> Result<Option<CatalogOp>, DefinitionError> {
     operation_with_warnings(value, &IgnoredFields::default())
 }
 
-/// Like [`operation`], and adds the fields without effect to `ignored`, which must be empty.
+/// Like [`operation()`], and adds the fields without effect to `ignored`, which must be empty.
 pub fn operation_with_warnings(
     value: &Value,
     ignored: &IgnoredFields,

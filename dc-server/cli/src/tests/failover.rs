@@ -140,14 +140,15 @@ fn failover_status_lists_only_lookups_that_have_moved() {
     );
 }
 
+const LOST_SERVICE_AND_FAILED_PATH: &str = r#"{"Lost":["dc2"],"Services":[{"Service":"batch"},{"Service":"web","Callers":[
+    {"Datacenter":"dc1","Now":[{"Datacenter":"dc1","Instances":3}],
+     "FailedPaths":[{"Datacenter":"dc3","Service":"web","Error":"no response"}]}]}]}"#;
+
 #[test]
-fn the_json_of_failover_status_has_what_its_text_says() {
-    let report = r#"{"Lost":["dc2"],"Services":[{"Service":"batch"},{"Service":"web","Callers":[
-        {"Datacenter":"dc1","Now":[{"Datacenter":"dc1","Instances":3}],
-         "FailedPaths":[{"Datacenter":"dc3","Service":"web","Error":"no response"}]}]}]}"#;
+fn the_json_of_failover_status_lists_a_service_of_a_lost_datacenter() {
     assert_exchange(
         &["failover", "status", "-format=json"],
-        &[(200, report)],
+        &[(200, LOST_SERVICE_AND_FAILED_PATH)],
         "",
         expect![[r#"
             > GET /v1/federation/failover?stale
@@ -168,9 +169,17 @@ fn the_json_of_failover_status_has_what_its_text_says() {
             ! dc2 is lost, so its callers are not listed
             = 0"#]],
     );
+}
+
+#[test]
+fn the_detailed_json_of_failover_status_has_all_that_its_text_says() {
     assert_exchange(
         &["failover", "status", "-format=json", "-detailed"],
-        &[(200, report), (200, r#""10.1.0.1:8300""#), (200, r#"{"WindowSeconds":30}"#)],
+        &[
+            (200, LOST_SERVICE_AND_FAILED_PATH),
+            (200, r#""10.1.0.1:8300""#),
+            (200, r#"{"WindowSeconds":30}"#),
+        ],
         "",
         expect![[r#"
             > GET /v1/federation/failover?stale

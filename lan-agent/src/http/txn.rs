@@ -95,9 +95,11 @@ fn operation(entry: &Value, ignored: &IgnoredFields) -> Result<Option<TxnOp>, De
 }
 
 fn kv_operation(
-    mut fields: RecordFields<'_>,
+    fields: RecordFields<'_>,
     ignored: &IgnoredFields,
 ) -> Result<TxnOp, DefinitionError> {
+    let of_kv = IgnoredFields::default();
+    let mut fields = fields.reporting_to(&of_kv);
     let name = fields.text("verb")?;
     let key = fields.get::<String>("key")?;
     let value = wrapped_base64::decode(fields.get::<String>("value")?)
@@ -108,14 +110,16 @@ fn kv_operation(
     let index = fields.get("index");
     fields.ignore_rest(&[]);
 
-    match &*name {
-        // Any unknown field may be meant as the prefix, without which these select all keys.
-        "delete-tree" | "get-tree" if key.is_empty() => ignored.guard_all()?,
-        // The operation would erase the value of the key.
-        "set" | "cas" | "lock" | "unlock" if value.is_empty() => {
-            ignored.guard(&["value", "val", "data"], &Value::Null)?;
-        }
-        _ => {}
+    // Any unknown field inside of `KV` may be meant as the prefix, without which these select all keys.
+    if matches!(&*name, "delete-tree" | "get-tree") && key.is_empty() {
+        of_kv.guard_all()?;
+        ignored.guard(TREE_SELECTION, &Value::Null)?;
+    }
+    ignored.extend(of_kv);
+
+    // The operation would erase the value of the key.
+    if matches!(&*name, "set" | "cas" | "lock" | "unlock") && value.is_empty() {
+        ignored.guard(&["value", "val", "data"], &Value::Null)?;
     }
     if matches!(&*name, "cas" | "delete-cas" | "check-index") {
         ignored.guard(&["index", "cas"], &json!(index.as_ref().ok()))?;
@@ -196,6 +200,7 @@ mod tests {
         for body in [
             r#"[{"KV":{"Verb":"set","Key":"a","Vaule":"aGk="}}]"#,
             r#"[{"KV":{"Verb":"delete-tree","Prefix":"a/"}}]"#,
+            r#"[{"KV":{"Verb":"get-tree"},"Key":"a/"}]"#,
             r#"[{"KV":{"Verb":"set","Key":"a","Val":"aGk="}}]"#,
             r#"[{"KV":{"Verb":"cas","Key":"a"},"Index":7}]"#,
             r#"[{"KV":{"Verb":"get","Key":"a"},"Node":{"Verb":"get"}}]"#,

@@ -85,6 +85,7 @@ async fn a_harmless_field_changes_nothing_but_gets_a_warning() {
             "Node",
         ),
         ("/v1/txn", text(r#"[{"KV":{"Verb":"set","Key":"a"<,"Colour":"red">}}]"#), "Colour"),
+        ("/v1/txn", text(r#"[{"KV":{"Verb":"delete-tree"}<,"Comment":"all">}]"#), "Comment"),
         ("/v1/txn", text(r#"[{"KV":{"Verb":"cas","Key":"a","Index":7}<,"Index":7>}]"#), "Index"),
     ] {
         let (none, dc, operation) =

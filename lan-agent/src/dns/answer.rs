@@ -29,7 +29,7 @@ use rand::rngs::SmallRng;
 use topology::Datacenter;
 
 use super::{
-    order::{WeightedOrder, draw},
+    order::{WeightedOrder, draw, merge_equal},
     records::{DnsInstance, DnsNode, HostAddress, HostAddresses, ReverseOwners, ServiceInstances},
     settings::{DnsSettings, Zone, seconds},
 };
@@ -222,7 +222,14 @@ impl AnswerContext<'_> {
         }
         let ordered = weighted_order(instances, random).filter(offers);
         match self.query.query_type {
-            RecordType::SRV => self.srv_records(ordered, port, ttl),
+            // Remote instances may stand behind one WAN address. Like Consul, ignore local duplicates.
+            RecordType::SRV
+                if !instances.unique_addresses
+                    && instances.all.iter().any(|it| it.dc.is_some()) =>
+            {
+                self.srv_records(self.merge_addresses(ordered, port).into_iter(), port, ttl)
+            }
+            RecordType::SRV => self.srv_records(ordered.map(|it| (it, it.weight)), port, ttl),
             _ => {
                 let unique = instances.unique_addresses;
                 self.answers_or_no_data(self.address_records(ordered, unique, ttl), Vec::new())
@@ -243,13 +250,32 @@ impl AnswerContext<'_> {
         let usable = instances.filter(|instance| {
             kind == RecordType::SRV || self.addresses_of(instance).for_record_type(kind).is_some()
         });
-        let (drawn, others) = draw(usable.collect(), |instance| instance.weight, random);
+        let (drawn, others) =
+            draw(self.merge_addresses(usable, port), |(_, weight)| *weight, random);
         if kind == RecordType::SRV {
             let drawn_len = Some(drawn.len());
             let all = drawn.into_iter().chain(others);
             return DnsReply { drawn_len, ..self.srv_records(all, port, ttl) };
         }
-        self.answers_or_no_data(self.address_records(drawn.into_iter(), false, ttl), Vec::new())
+        let drawn = drawn.into_iter().map(|(instance, _)| instance);
+        self.answers_or_no_data(self.address_records(drawn, false, ttl), Vec::new())
+    }
+
+    /// Returns the first of the instances that would get equal records, with the sum of their weights.
+    fn merge_addresses<'i>(
+        &self,
+        instances: impl Iterator<Item = &'i DnsInstance>,
+        port: Option<&Text>,
+    ) -> Vec<(&'i DnsInstance, u16)> {
+        let kind = self.query.query_type;
+        let weighted = instances.map(|instance| (instance, instance.weight));
+        merge_equal(weighted, |instance| {
+            let addresses = self.addresses_of(instance);
+            match kind {
+                RecordType::SRV => (&instance.dc, addresses.primary.clone(), instance.port(port)),
+                _ => (&None, addresses.for_record_type(kind), None),
+            }
+        })
     }
 
     /// `unique`: all instances have different addresses.
@@ -314,7 +340,7 @@ impl AnswerContext<'_> {
 
     fn srv_records<'i>(
         &self,
-        instances: impl Iterator<Item = &'i DnsInstance>,
+        instances: impl Iterator<Item = (&'i DnsInstance, u16)>,
         port: Option<&Text>,
         ttl: u32,
     ) -> DnsReply {
@@ -327,7 +353,7 @@ impl AnswerContext<'_> {
         let mut seen = BTreeSet::new();
         let mut seen_targets = BTreeSet::new();
         let mut seen_nodes = BTreeSet::new();
-        for instance in instances {
+        for (instance, weight) in instances {
             if answers.len() >= count_max {
                 break;
             }
@@ -357,7 +383,7 @@ impl AnswerContext<'_> {
                 let texts = texts.map(|text| Record::from_rdata(node.clone(), ttl, text));
                 additionals.extend(texts.map(|text| (number, text)));
             }
-            let data = SRV::new(PRIORITY, instance.weight, port, target);
+            let data = SRV::new(PRIORITY, weight, port, target);
             answers.push(Record::from_rdata(self.query.name.clone(), ttl, RData::SRV(data)));
         }
         DnsReply { host_targets, ..self.answers_or_no_data(answers, additionals) }

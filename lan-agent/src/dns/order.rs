@@ -5,7 +5,10 @@
 //! come last. Equal weights, the usual case, need one random number per place, and only for places
 //! that are used. Instances that are sorted by distance keep their order.
 
-use std::{collections::VecDeque, ops::Range};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Range,
+};
 
 use rand::{RngExt, rngs::SmallRng, seq::SliceRandom};
 
@@ -88,11 +91,45 @@ pub(super) fn draw<T>(
     (drawn, others)
 }
 
+/// Keeps the first of the instances with the same key, and gives it the sum of their weights. If a sum does not fit into
+/// an SRV record, all weights are scaled down to multiples of 256, because HAProxy divides them by that.
+pub(super) fn merge_equal<T, K: Ord>(
+    instances: impl Iterator<Item = (T, u16)>,
+    key: impl Fn(&T) -> K,
+) -> Vec<(T, u16)> {
+    let mut positions = BTreeMap::new();
+    let mut merged: Vec<(T, u64)> = Vec::new();
+    for (instance, weight) in instances {
+        let at = *positions.entry(key(&instance)).or_insert(merged.len());
+        if at == merged.len() {
+            merged.push((instance, 0));
+        }
+        merged[at].1 += u64::from(weight);
+    }
+
+    let highest = merged.iter().map(|(_, weight)| *weight).max().unwrap_or(0);
+    let fit = |weight: u64| match highest {
+        0..=0xffff => weight as u16,
+        _ => 256 * ((255 * weight + highest / 2) / highest).max(1) as u16,
+    };
+    merged.into_iter().map(|(instance, weight)| (instance, fit(weight))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use rand::SeedableRng;
 
     use super::*;
+
+    #[test]
+    fn instances_at_one_address_add_up_their_weights() {
+        let merged = |weight| {
+            let addresses = ["wan", "a", "wan", "b", "wan"].into_iter();
+            merge_equal(addresses.map(|address| (address, weight)), |address| *address)
+        };
+        assert_eq!(merged(2), [("wan", 6), ("a", 2), ("b", 2)]);
+        assert_eq!(merged(255 * 256), [("wan", 255 * 256), ("a", 85 * 256), ("b", 85 * 256)]);
+    }
 
     #[test]
     fn clients_that_ignore_weights_use_drawn_instances_by_their_weights() {

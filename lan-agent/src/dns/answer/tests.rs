@@ -135,6 +135,28 @@ fn duplicate_addresses_are_answered_once() {
 }
 
 #[test]
+fn instances_behind_one_address_keep_their_share() {
+    let address =
+        |number| if number < 5 { format!("10.0.0.{number}") } else { "192.0.2.1".to_owned() };
+    let rows = (0..10)
+        .map(|number| row(node(&format!("n{number}"), &address(number)), service("", 80), &[]));
+    let instances = ServiceInstances { has_shares: true, ..read(&Vec::from_iter(rows)) };
+    let answer = |kind| {
+        let case = case("web.service.consul", kind);
+        case.answer(|context, random| context.service(&"web".into(), None, &instances, random))
+            .answers
+    };
+    let weights = answer(RecordType::SRV).into_iter().map(|record| match record.data {
+        RData::SRV(srv) => srv.weight,
+        other => panic!("{other:?}"),
+    });
+    let mut weights = Vec::from_iter(weights);
+    weights.sort_unstable();
+    assert_eq!(weights, [1, 1, 1, 1, 1, 5]);
+    assert_eq!(answer(RecordType::A).len(), 2, "the shared address, and one of the five others");
+}
+
+#[test]
 fn srv_answers_include_target_addresses() {
     let srv = case("_web._tcp.service.consul", RecordType::SRV);
     assert_shown(

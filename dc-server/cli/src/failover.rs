@@ -3,7 +3,7 @@
 mod error_rates;
 pub(super) mod status;
 
-use std::io::Write;
+use std::{collections::BTreeSet, io::Write};
 
 use answers::forecast::{
     AnsweringInstances, Answers, CallerReport, FailoverReport, LookupOutcome, ServiceReport,
@@ -190,12 +190,34 @@ fn format_report(report: &FailoverReport, is_forecast: bool) -> String {
         1 => format!("{title}\n\nNo services to report."),
         _ => format!("{title}\n\n{}", columns(&rows)),
     };
+    let sizes = size_rows(report);
+    if sizes.len() > 1 && !is_forecast {
+        text.push_str(&format!("\n\n{}", columns(&sizes)));
+    }
     for (names, label) in [(&report.nowhere, "Unavailable"), (&report.overloaded, "Overloaded")] {
         if !names.is_empty() {
             text.push_str(&format!("\n\n{label}: {}", escape(&names.join(", "))));
         }
     }
     text
+}
+
+/// Returns a table of the sizes that the decisions are based on. Each datacenter has its own observation, so a target
+/// has several rows if they differ.
+fn size_rows(report: &FailoverReport) -> Vec<Vec<String>> {
+    let mut rows = BTreeSet::new();
+    for (_, CallerReport { answers, .. }) in report.callers() {
+        rows.extend(answers.sizes.iter().map(|size| {
+            let name = lookup_name(&size.service, &answers.lookup);
+            row([
+                &name,
+                size.datacenter.as_str(),
+                &size.healthy.to_string(),
+                &size.normal.to_string(),
+            ])
+        }));
+    }
+    [row(["Instances of", "In", "Healthy", "Normal size"])].into_iter().chain(rows).collect()
 }
 
 fn service_rows(service: &ServiceReport) -> Vec<Vec<String>> {

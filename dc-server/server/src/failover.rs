@@ -5,7 +5,7 @@
 //!                                        ┌─▶ cache ─▶ portions ─▶ answer, from the state and the mirrors
 //! view ─▶ decision: ceilings, shares ────┼─▶ moves: timeline, metrics; share_log: the last hour
 //!  ▲                                     └─▶ forecast, on a changed view ─▶ readiness, status of drains
-//!  └── history, stored ceilings (progress), steps of drains, failed paths and errors (signals)
+//!  └── stored sizes (size) and ceilings (progress), steps of drains, failed paths and errors (signals)
 //! ```
 //!
 //! All inputs are local: the state, the mirrors (this server's copies of the catalogs of other
@@ -19,9 +19,12 @@
 
 mod answer;
 mod cache;
+pub mod candidate;
 mod catalog;
 pub mod ceiling;
 mod check_limit;
+mod comparison;
+pub mod counts;
 pub mod decision;
 pub mod drain;
 pub(crate) mod explain;
@@ -29,7 +32,6 @@ pub(crate) mod explain;
 mod fixture;
 pub mod forecast;
 pub(crate) mod hidden_names;
-pub mod history;
 pub mod merge;
 mod monitor;
 mod moves;
@@ -39,12 +41,16 @@ pub mod progress;
 pub mod readiness;
 mod record;
 pub mod requests;
+mod scope;
+mod service_records;
 pub mod share_log;
 mod shares;
 pub mod signals;
+mod size;
 mod states;
 mod step;
 pub mod subject;
+mod survey;
 pub mod task;
 pub mod usage;
 pub mod view;
@@ -61,7 +67,7 @@ use api::{
     failover_policy::{CallingAgent, DatacenterPreference, FailoverPolicy},
     rpc::{Answer, AnswerMeta, AnswerOutcome, Blocking, RpcError},
 };
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use state::view::StateView;
@@ -112,6 +118,8 @@ pub struct Failover {
     /// Increases when `observations` change in a way that no catalog version shows, such as a drain that
     /// another datacenter reports. That invalidates cached decisions and wakes blocking queries.
     observations_version: watch::Sender<u64>,
+    /// `None` unless this server is the leader.
+    survey: ArcSwapOption<survey::Survey>,
     /// When this server started. Points in time of the type `Duration` in this module count from here.
     start: Instant,
     /// The next random seed, for the jitter of blocking queries, and for prepared queries to draw a
@@ -162,6 +170,7 @@ impl Failover {
             changes: VisibleChanges::default(),
             observations: ArcSwap::default(),
             observations_version: watch::Sender::new(0),
+            survey: ArcSwapOption::empty(),
             start: Instant::now(),
             jitter: AtomicU64::new(seed),
         })
@@ -231,7 +240,13 @@ impl Failover {
     /// Returns whether the server has run long enough that it should know all datacenters. This
     /// only checks the time since its start.
     pub fn knows_federation(&self) -> bool {
-        self.start.elapsed() > task::MIRRORS_WAIT
+        self.start.elapsed() > service_records::MIRRORS_WAIT
+    }
+
+    /// Returns the datacenters that an operator has removed from the federation.
+    fn removed_datacenters(&self) -> Vec<Datacenter> {
+        let removals = self.federation.as_ref().map(Federation::removals).unwrap_or_default();
+        removals.iter().filter(|it| !it.is_lifted).map(|it| it.dc.clone()).collect()
     }
 
     /// Returns whether failover handles a lookup. It handles prepared queries, catalog reads with

@@ -141,7 +141,7 @@ series! {
 
     /// Service failover.
     pub struct FailoverMetrics {
-        /// Services whose lookups have failed over, completely or in part.
+        /// Services whose lookups have failed over, completely or in part. Deployments do not count.
         services: Gauge = "causeway.failover.services" formerly "causeway.failover.away",
         /// The highest percentage of the lookups of one service that has moved for a reason. Only the leader knows.
         moved: Gauge by reason = "causeway.failover.moved_percent",

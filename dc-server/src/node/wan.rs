@@ -142,6 +142,7 @@ pub(super) fn tasks(
     let mut tasks = Vec::<BackgroundTask>::new();
     let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
     tasks.push(Box::pin(SignalRecorder::new(dispatch.failover.clone()).run()));
+    tasks.push(Box::pin(dispatch.failover.clone().run_survey()));
     if let Some(federation) = server.federation.clone() {
         let coordinator = DrainCoordinator {
             requests: dispatch.failover.clone(),

@@ -2,13 +2,12 @@
 //!
 //! The leader decides them. All servers follow them, also after a restart.
 
-use std::sync::Arc;
-
 use api::catalog::Text;
-use imbl::{OrdMap, ordmap::DiffItem};
 use serde::{Deserialize, Serialize};
 
-use crate::{ChangeSet, catalog::FoldedKey, range_after};
+use crate::service_table::ServiceTable;
+
+pub type FailoverTable = ServiceTable<ServiceFailover>;
 
 /// The failover of a service. Versions before 0.4 neither know nor keep `ceilings`; they follow `target`,
 /// `returning`, `left` and `may_return`.
@@ -37,28 +36,42 @@ pub struct ServiceFailover {
 /// The limit on the lookups of a target. It falls with the target's health, and only rises by the rules
 /// for a return.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(from = "EncodedCeiling", into = "EncodedCeiling")]
 pub struct StoredCeiling {
-    #[serde(rename = "t")]
     pub target: Text,
     /// Below 100.
-    #[serde(rename = "p")]
     pub percent: u8,
-    /// The sum of the weights of the target's healthy instances before they failed.
-    #[serde(rename = "n")]
+    /// The normal size of the target when the ceiling fell. It only counts while [`crate::sizes`] lacks the target, as
+    /// after an upgrade from 0.4, and on servers of that version.
     pub normal: u64,
-    /// Whether the hold-down time is over, and the steps have begun.
-    #[serde(rename = "r", skip_serializing_if = "std::ops::Not::not")]
-    pub is_rising: bool,
-    /// Whether it may rise although the policy waits for an operator.
-    #[serde(rename = "a", skip_serializing_if = "std::ops::Not::not")]
-    pub may_return: bool,
-    /// Whether only errors have lowered it. If a step of that move is taken back, it rises without a hold-down time.
-    #[serde(rename = "e", skip_serializing_if = "std::ops::Not::not")]
-    pub follows_errors: bool,
+    pub cause: CeilingCause,
+    pub phase: ReturnPhase,
     /// How often in a row the target has failed again soon after a return.
-    #[serde(rename = "f")]
     pub relapses: u8,
+}
+
+/// Why a ceiling has fallen.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum CeilingCause {
+    #[default]
+    Failure,
+    /// Only errors that callers report. If a step of that move is taken back, the ceiling rises without a hold-down time.
+    Errors,
+    /// Instances are starting or were deregistered while passing, and none has failed. That needs no alert and no operator.
+    Deployment,
+    /// The target is healthy, but waits for an operator in its own datacenter.
+    RemoteWait,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum ReturnPhase {
+    /// Waits for the target to recover, for an operator if the return is manual, and for the hold-down time.
+    #[default]
+    Waiting,
+    /// The same, but needs no operator any more.
+    Permitted,
+    /// The hold-down time is over, and the steps have begun.
+    Rising,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,63 +83,100 @@ pub struct ReturningLookups {
     pub percent: u8,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StoredFailover {
+/// A ceiling in the log and in snapshots, where its cause and its phase are flags.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct EncodedCeiling {
+    #[serde(rename = "t")]
+    target: Text,
+    #[serde(rename = "p")]
+    percent: u8,
+    #[serde(rename = "n")]
+    normal: u64,
+    #[serde(rename = "r", skip_serializing_if = "std::ops::Not::not")]
+    is_rising: bool,
+    #[serde(rename = "a", skip_serializing_if = "std::ops::Not::not")]
+    may_return: bool,
+    #[serde(rename = "e", skip_serializing_if = "std::ops::Not::not")]
+    follows_errors: bool,
+    #[serde(rename = "d", skip_serializing_if = "std::ops::Not::not")]
+    follows_deployment: bool,
+    #[serde(rename = "w", skip_serializing_if = "std::ops::Not::not")]
+    follows_remote_wait: bool,
     #[serde(rename = "f")]
-    pub failover: ServiceFailover,
-    /// The index of its last change.
-    #[serde(rename = "m")]
-    pub modify_index: u64,
+    relapses: u8,
 }
 
-/// By service, in lower case.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct FailoverTable {
-    services: OrdMap<FoldedKey, Arc<StoredFailover>>,
+impl ServiceFailover {
+    /// Returns whether lookups have moved because something has failed. The alert counts such services.
+    pub fn is_failover(&self) -> bool {
+        let is_deployment = |ceiling: &StoredCeiling| ceiling.cause == CeilingCause::Deployment;
+        let only_deploys = !self.ceilings.is_empty() && self.ceilings.iter().all(is_deployment);
+        !self.ignores_checks && !only_deploys
+    }
 }
 
-impl FailoverTable {
-    pub fn get(&self, service: &FoldedKey) -> Option<&StoredFailover> {
-        self.services.get(service).map(|stored| &**stored)
-    }
-
-    pub fn all(&self) -> impl Iterator<Item = (&FoldedKey, &ServiceFailover)> {
-        self.services.iter().map(|(service, stored)| (service, &stored.failover))
-    }
-
-    /// Returns the services whose records were written or removed since an earlier version of the table.
-    pub fn changed_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a FoldedKey> {
-        earlier.services.diff(&self.services).map(|change| match change {
-            DiffItem::Add(service, _) | DiffItem::Remove(service, _) => service,
-            DiffItem::Update { new: (service, _), .. } => service,
-        })
-    }
-
-    pub(super) fn update(
-        &mut self,
-        index: u64,
-        changes: Vec<(FoldedKey, ServiceFailover)>,
-        touched: &mut ChangeSet,
-    ) {
-        for (service, failover) in changes {
-            touched.failovers.push(service.clone());
-            if failover.target.is_empty() {
-                drop(self.services.remove(&service))
-            } else {
-                self.restore((service, StoredFailover { failover, modify_index: index }))
-            }
+impl ReturnPhase {
+    pub fn from_flags(is_rising: bool, may_return: bool) -> Self {
+        match (is_rising, may_return) {
+            (true, _) => Self::Rising,
+            (false, true) => Self::Permitted,
+            (false, false) => Self::Waiting,
         }
     }
+}
 
-    pub(super) fn restore(&mut self, (service, stored): (FoldedKey, StoredFailover)) {
-        self.services.insert(service, Arc::new(stored));
+impl From<EncodedCeiling> for StoredCeiling {
+    fn from(encoded: EncodedCeiling) -> Self {
+        let cause = match encoded {
+            EncodedCeiling { follows_errors: true, .. } => CeilingCause::Errors,
+            EncodedCeiling { follows_deployment: true, .. } => CeilingCause::Deployment,
+            EncodedCeiling { follows_remote_wait: true, .. } => CeilingCause::RemoteWait,
+            _ => CeilingCause::Failure,
+        };
+        let phase = ReturnPhase::from_flags(encoded.is_rising, encoded.may_return);
+        let EncodedCeiling { target, percent, normal, relapses, .. } = encoded;
+        Self { target, percent, normal, cause, phase, relapses }
     }
+}
 
-    pub(super) fn after(
-        &self,
-        last: Option<&FoldedKey>,
-    ) -> impl Iterator<Item = (FoldedKey, (&FoldedKey, &StoredFailover))> {
-        let rest = self.services.range::<_, str>(range_after(last));
-        rest.map(|(service, stored)| (service.clone(), (service, &**stored)))
+impl From<StoredCeiling> for EncodedCeiling {
+    fn from(
+        StoredCeiling { target, percent, normal, cause, phase, relapses }: StoredCeiling,
+    ) -> Self {
+        Self {
+            target,
+            percent,
+            normal,
+            is_rising: phase == ReturnPhase::Rising,
+            may_return: phase != ReturnPhase::Waiting,
+            follows_errors: cause == CeilingCause::Errors,
+            follows_deployment: cause == CeilingCause::Deployment,
+            follows_remote_wait: cause == CeilingCause::RemoteWait,
+            relapses,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_flags_of_release_0_4_keep_their_meaning() {
+        for (flag, cause, phase) in [
+            ("r", CeilingCause::Failure, ReturnPhase::Rising),
+            ("a", CeilingCause::Failure, ReturnPhase::Permitted),
+            ("e", CeilingCause::Errors, ReturnPhase::Waiting),
+        ] {
+            let written = json!({ "t": "web in dc1", "p": 30, "n": 10, "f": 1, flag: true });
+            let target = "web in dc1".into();
+            let ceiling =
+                StoredCeiling { target, percent: 30, normal: 10, cause, phase, relapses: 1 };
+            assert_eq!(serde_json::from_value::<StoredCeiling>(written).unwrap(), ceiling);
+            assert_eq!(json!(ceiling)[flag], true);
+        }
     }
 }

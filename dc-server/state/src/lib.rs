@@ -33,7 +33,9 @@ pub mod primary;
 pub mod record_table;
 pub mod requests;
 pub mod restore;
+pub mod service_table;
 pub mod sessions;
+pub mod sizes;
 pub mod snapshot;
 pub mod tombstone_reaper;
 pub mod txn;
@@ -96,7 +98,7 @@ pub struct ChangeSet {
     pub sessions: Vec<Arc<sessions::Session>>,
     /// IDs of sessions that have acquired or lost a lock. Each command moves them to `sessions`.
     pub lock_holders: Vec<Text>,
-    /// Services whose failover has changed.
+    /// Services whose failover or sizes have changed.
     pub failovers: Vec<catalog::FoldedKey>,
     /// Whether a datacenter is drained differently.
     pub drains: bool,
@@ -155,6 +157,7 @@ pub struct ReplicatedState {
     gossip_keys: gossip_keys::GossipKeys,
     autopilot: autopilot::AutopilotRecord,
     failovers: failovers::FailoverTable,
+    sizes: sizes::SizeTable,
     caller_limits: caller_limits::CallerLimitTable,
     drains: drains::DrainTable,
     mesh_ca: mesh_ca::MeshCaRecord,
@@ -238,6 +241,10 @@ impl ReplicatedState {
 
     pub fn failovers(&self) -> &failovers::FailoverTable {
         &self.failovers
+    }
+
+    pub fn sizes(&self) -> &sizes::SizeTable {
+        &self.sizes
     }
 
     pub fn caller_limits(&self) -> &caller_limits::CallerLimitTable {

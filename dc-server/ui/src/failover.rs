@@ -89,6 +89,7 @@ pub(crate) fn explanation(answers: &Answers) -> String {
         Reason::NoMirror => "the instances of a remote datacenter are not known yet",
         Reason::ChecksIgnored => "more checks fail than failover.max_failing allows",
         _ if !answers.ceilings.is_empty() => "",
+        Reason::WouldOverload => "instances are missing",
         Reason::Weights => "the policy divides the lookups",
         Reason::NotRegistered => "the service is not registered in the callers' datacenter",
         Reason::TooFewHealthy => "the preferred datacenter has too few healthy instances",
@@ -99,7 +100,8 @@ pub(crate) fn explanation(answers: &Answers) -> String {
         Reason::Drained => format!("{} is in a drain", ceiling.datacenter),
         _ => ceiling.text.clone(),
     });
-    let texts = texts.chain([general.to_owned()]);
+    let overload = answers.overload.as_ref().map(|overload| overload.text.clone());
+    let texts = texts.chain([general.to_owned()]).chain(overload);
     Vec::from_iter(texts.filter(|text| !text.is_empty())).join("; ")
 }
 

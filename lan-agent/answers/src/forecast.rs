@@ -58,7 +58,7 @@ pub struct ServiceReport {
     /// The datacenters with callers of the service. Empty if it only exists in lost datacenters and no policy leads
     /// there.
     pub callers: Vec<CallerReport>,
-    /// Lookups in use that go to other datacenters than the lookups of the whole service.
+    /// Lookups in use for which the forecast of the whole service does not hold.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lookups: Vec<CallerReport>,
 }
@@ -118,6 +118,12 @@ pub struct Answers {
     /// The targets that get fewer lookups than usual, which is why lookups have moved.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ceilings: Vec<TargetCeiling>,
+    /// The healthy and the normal size of the targets that the decision has compared. With `service`, of all targets.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sizes: Vec<ReportedSize>,
+    /// Set if instances are overloaded, or if lookups stay because a move would overload them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overload: Option<Overload>,
     /// The targets of the policy whose path checks fail, whether they answer now or not.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_paths: Vec<FailedPath>,
@@ -194,6 +200,9 @@ pub enum Reason {
     /// Health checks have removed more than `max_failing`.
     #[display("health checks are ignored (failover.max_failing)")]
     ChecksIgnored,
+    /// Lookups should move, but the comparison of the targets keeps them.
+    #[display("moving the lookups would overload other instances")]
+    WouldOverload,
     /// Lookups should move, but the plan has no other datacenter.
     #[display("no failover policy leads to another datacenter")]
     NoPolicy,
@@ -233,6 +242,43 @@ pub struct TargetCeiling {
     /// unreachable, too-few-healthy, degraded, path-fails, errors, drained or waiting.
     #[serde(default)]
     pub reason: Reason,
+    #[serde(default)]
+    pub text: String,
+}
+
+/// The size of a target, as sums of the weights of its instances.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Size"))]
+#[serde(rename_all = "PascalCase")]
+pub struct ReportedSize {
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub datacenter: Datacenter,
+    #[serde(default)]
+    pub service: Text,
+    #[serde(default)]
+    pub healthy: u64,
+    /// The healthy and the missing instances, or the size that the policy declares.
+    #[serde(default)]
+    pub normal: u64,
+    /// Whether the policy declares the normal size.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub declared: bool,
+}
+
+/// Instances that get more than twice their normal load, and more than any instance would if all callers used their
+/// first datacenter with a healthy instance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(rename_all = "PascalCase")]
+pub struct Overload {
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub datacenter: Datacenter,
+    /// The estimated load of each instance; 100 is normal.
+    #[serde(default)]
+    pub percent: u32,
+    /// Whether the lookups stay where they are to avoid this load.
+    #[serde(default)]
+    pub avoided: bool,
     #[serde(default)]
     pub text: String,
 }
@@ -362,6 +408,13 @@ impl Answers {
     /// Returns whether a drain has moved lookups away from a datacenter.
     pub fn has_left(&self, dc: &Datacenter) -> bool {
         self.ceilings.iter().any(|it| it.datacenter == *dc && it.reason == Reason::Drained)
+    }
+}
+
+impl std::fmt::Display for ReportedSize {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let kind = if self.declared { "declared" } else { "normal" };
+        write!(f, "{} has {} of its {kind} size {}", self.datacenter, self.healthy, self.normal)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer, ser::SerializeMap};
 use serde_json::Value;
 use topology::Datacenter;
 
@@ -10,6 +10,9 @@ use crate::go_json;
 
 /// Default hold-down time. Longer than the restart of a service or a short failure of a check.
 pub const HOLD_DOWN: Duration = Duration::from_secs(30);
+
+/// Default of [`FailoverPolicy::scale_in_delay`]. Longer than a scheduler needs to replace instances.
+pub const SCALE_IN_DELAY: Duration = Duration::from_secs(10 * 60);
 
 /// The indexes of answers with failover begin here, far above any index of Raft. So a blocking query notices
 /// when a service gets its first policy, or loses its last one.
@@ -68,12 +71,8 @@ pub struct FailoverPolicy {
     /// Number of healthy local instances below which failover starts.
     pub min_healthy: MinHealthy,
     pub to: DatacenterPreference,
-    /// Whether other datacenters only add the missing instances to the local ones, instead of
-    /// replacing them.
-    pub spill: bool,
-    /// Whether the local instances keep as many lookups as they can take, and all other datacenters
-    /// share the rest by their capacity.
-    pub by_capacity: bool,
+    #[serde(flatten)]
+    pub mode: FailoverMode,
     /// How long a preferred target must be available before lookups return to it.
     #[serde(serialize_with = "go_json::duration")]
     pub hold_down: Duration,
@@ -84,13 +83,32 @@ pub struct FailoverPolicy {
     /// How long it takes until all lookups have returned; `None`: as long as `hold_down`.
     #[serde(skip)]
     pub return_over: Option<Duration>,
-    /// Each datacenter's part of the lookups while all have enough healthy instances. Empty: the first
-    /// one answers all.
-    pub weights: BTreeMap<Datacenter, u32>,
+    /// How long instances that were deregistered while passing count as missing, if the mode is
+    /// [proportional](FailoverMode::is_proportional).
+    #[serde(serialize_with = "go_json::duration")]
+    pub scale_in_delay: Duration,
+    /// The normal sizes that the operator has declared, as sums of weights. Only set in resolvers.
+    #[serde(skip)]
+    pub normal_sizes: BTreeMap<Datacenter, u32>,
     pub on_errors: ErrorResponse,
     /// The percentage of the federation's instances that health checks alone may remove from answers.
     /// Only set in the configuration of servers.
     pub max_failing: Option<Percentage>,
+}
+
+/// How the targets of a policy divide the lookups.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum FailoverMode {
+    /// The first target with enough healthy instances answers all lookups.
+    #[default]
+    InOrder,
+    /// Other targets only add as many instances as are missing for `min_healthy`.
+    Spill,
+    /// The requested instances keep as many lookups as they can take, and the other targets share the rest by their
+    /// capacity.
+    ByCapacity,
+    /// Each datacenter's part of the lookups while all have enough healthy instances. Not empty.
+    Weights(BTreeMap<Datacenter, u32>),
 }
 
 /// The agent that sends a lookup. If several datacenters share the lookups, it decides which of their
@@ -133,6 +151,8 @@ pub struct InstanceCount {
     pub total_weight: u64,
     /// The highest weight of a healthy instance.
     pub weight_max: u16,
+    /// The create index of the instance that was registered last.
+    pub newest: u64,
 }
 
 /// Required number of healthy instances.
@@ -152,14 +172,48 @@ impl Default for MinHealthy {
     }
 }
 
-impl FailoverPolicy {
-    /// Returns why the settings contradict each other.
-    pub fn conflict(&self) -> Option<&'static str> {
-        let divides = self.spill || !self.weights.is_empty();
-        (self.by_capacity && divides)
-            .then_some("failover by capacity cannot be combined with spill or weights: remove one")
+impl FailoverMode {
+    /// Combines the three settings that select the mode. Fails if they contradict each other. With `spill`, weights have no
+    /// effect.
+    pub fn from_settings(
+        spill: bool,
+        by_capacity: bool,
+        weights: BTreeMap<Datacenter, u32>,
+    ) -> Result<Self, &'static str> {
+        match (spill, by_capacity, weights.is_empty()) {
+            (false, false, true) => Ok(Self::InOrder),
+            (false, false, false) => Ok(Self::Weights(weights)),
+            (true, false, _) => Ok(Self::Spill),
+            (false, true, true) => Ok(Self::ByCapacity),
+            _ => Err("failover by capacity cannot be combined with spill or weights: remove one"),
+        }
     }
 
+    /// Returns whether a target's share shrinks as its instances fail, although it still meets `min_healthy`.
+    pub fn is_proportional(&self) -> bool {
+        matches!(self, Self::ByCapacity | Self::Weights(_))
+    }
+
+    pub fn weights(&self) -> Option<&BTreeMap<Datacenter, u32>> {
+        match self {
+            Self::Weights(weights) => Some(weights),
+            Self::InOrder | Self::Spill | Self::ByCapacity => None,
+        }
+    }
+}
+
+/// Shows the settings as they are written in the configuration.
+impl Serialize for FailoverMode {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut settings = serializer.serialize_map(None)?;
+        settings.serialize_entry("spill", &(*self == Self::Spill))?;
+        settings.serialize_entry("by_capacity", &(*self == Self::ByCapacity))?;
+        settings.serialize_entry("weights", self.weights().unwrap_or(&BTreeMap::new()))?;
+        settings.end()
+    }
+}
+
+impl FailoverPolicy {
     /// Returns how long it takes until all lookups have returned.
     pub fn return_over(&self) -> Duration {
         self.return_over.unwrap_or(self.hold_down)
@@ -171,13 +225,13 @@ impl Default for FailoverPolicy {
         Self {
             min_healthy: MinHealthy::default(),
             to: DatacenterPreference::Nearest(usize::MAX),
-            spill: false,
-            by_capacity: false,
+            mode: FailoverMode::default(),
             hold_down: HOLD_DOWN,
             returns: ReturnMode::default(),
             return_healthy: Percentage::default(),
             return_over: None,
-            weights: BTreeMap::new(),
+            scale_in_delay: SCALE_IN_DELAY,
+            normal_sizes: BTreeMap::new(),
             on_errors: ErrorResponse::default(),
             max_failing: None,
         }

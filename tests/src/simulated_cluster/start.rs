@@ -252,6 +252,7 @@ impl NodeStart {
         };
         tokio::spawn(coordinator.run());
         tokio::spawn(SignalRecorder::new(dispatch.failover.clone()).run());
+        tokio::spawn(dispatch.failover.clone().run_survey());
         let (context, client) = parts();
         let mirrors = dispatch.mirrors().clone();
         tokio::spawn(

@@ -15,7 +15,7 @@ use std::{
 
 use api::{
     catalog::{CatalogService, CheckStatus, HealthCheck, MESH_GATEWAY, Registration, Weights},
-    failover_policy::{DatacenterPreference, FailoverPolicy, MinHealthy},
+    failover_policy::{DatacenterPreference, FailoverMode, FailoverPolicy, MinHealthy},
     gateway_mode::GatewayMode,
     rpc::{
         FailoverExplain, Operation, RecordWrite,
@@ -90,10 +90,9 @@ fn random_policy(rng: &mut SmallRng, count: usize) -> FailoverPolicy {
     let minimums = [MinHealthy::Instances(1), MinHealthy::Instances(2), MinHealthy::Percent(50)];
     let mode = rng.random_range(0..5);
     let weighted = some_datacenters(rng, count).into_iter().filter(|_| mode == 0);
+    let weights = weighted.map(|dc| (dc, rng.random_range(1..10))).collect();
     FailoverPolicy {
-        weights: weighted.map(|dc| (dc, rng.random_range(1..10))).collect(),
-        spill: mode == 1,
-        by_capacity: mode == 2,
+        mode: FailoverMode::from_settings(mode == 1, mode == 2, weights).unwrap(),
         min_healthy: minimums[rng.random_range(0..minimums.len())],
         to: DatacenterPreference::These(some_datacenters(rng, count)),
         ..FailoverPolicy::default()

@@ -14,7 +14,7 @@ use api::{
         CatalogService, CheckStatus, Deregistration, DeregistrationTarget, HealthCheck,
         Registration, Weights,
     },
-    failover_policy::{DatacenterPreference, FailoverPolicy, MinHealthy},
+    failover_policy::{DatacenterPreference, FailoverMode, FailoverPolicy, MinHealthy},
     rpc::{
         FailoverExplain, Operation, RecordWrite,
         drain::{DrainChange, DrainOptions, DrainRequest},
@@ -55,9 +55,13 @@ fn policy(seed: u64) -> FailoverPolicy {
     let to = DatacenterPreference::These((0..DATACENTERS).map(datacenter_name).collect());
     let in_order = FailoverPolicy { to, hold_down: HOLD_DOWN, ..FailoverPolicy::default() };
     match seed % 4 {
-        0 => FailoverPolicy { weights: weights.into(), ..in_order },
-        1 => FailoverPolicy { by_capacity: true, ..in_order },
-        2 => FailoverPolicy { spill: true, min_healthy: MinHealthy::Instances(8), ..in_order },
+        0 => FailoverPolicy { mode: FailoverMode::Weights(weights.into()), ..in_order },
+        1 => FailoverPolicy { mode: FailoverMode::ByCapacity, ..in_order },
+        2 => FailoverPolicy {
+            mode: FailoverMode::Spill,
+            min_healthy: MinHealthy::Instances(8),
+            ..in_order
+        },
         _ => in_order,
     }
 }
@@ -166,10 +170,14 @@ impl Federation {
 
     /// Returns the shares that the documentation promises if dc1 keeps this part of its usual lookups.
     fn promised(&self, kept: f64) -> Shares {
-        let local = kept * if self.policy.weights.is_empty() { 1.0 } else { 0.9 };
+        let local = kept * if self.policy.mode.weights().is_none() { 1.0 } else { 0.9 };
         let second = sum(&self.weights[1]);
         let third = sum(&self.weights[2]);
-        let of_third = if self.policy.by_capacity { third / (second + third) } else { 0.0 };
+        let of_third = if self.policy.mode == FailoverMode::ByCapacity {
+            third / (second + third)
+        } else {
+            0.0
+        };
         [local, (1.0 - local) * (1.0 - of_third), (1.0 - local) * of_third]
     }
 
@@ -178,10 +186,8 @@ impl Federation {
         let all = &self.weights[0];
         let healthy = &self.weights[0][self.failed..];
         match &self.policy {
-            policy if policy.spill => healthy.len() as f64 / 8.0,
-            policy if policy.by_capacity || !policy.weights.is_empty() => {
-                sum(healthy) / sum(all) / 0.8
-            }
+            policy if policy.mode == FailoverMode::Spill => healthy.len() as f64 / 8.0,
+            policy if policy.mode.is_proportional() => sum(healthy) / sum(all) / 0.8,
             _ => 1.0,
         }
         .min(1.0)

@@ -159,7 +159,7 @@ fn failing_paths(report: &FailoverReport) -> Vec<FailingPath<'_>> {
 }
 
 /// Returns why a lookup has moved or has no instances; nothing if it is answered as usual.
-fn reasons(answers: &Answers) -> Vec<&str> {
+fn reasons(answers: &Answers) -> Vec<String> {
     let mut reasons = Vec::from_iter(answers.ceilings.iter().map(|ceiling| &*ceiling.text));
     if reasons.is_empty() {
         reasons.extend(
@@ -173,7 +173,11 @@ fn reasons(answers: &Answers) -> Vec<&str> {
         );
     }
     reasons.extend(answers.pending_return.as_ref().map(|pending| &*pending.text));
-    reasons
+    reasons.extend(answers.overload.as_ref().map(|overload| &*overload.text));
+
+    let incomplete =
+        answers.sizes.iter().filter(|size| size.healthy < size.normal && !reasons.is_empty());
+    reasons.iter().map(ToString::to_string).chain(incomplete.map(ToString::to_string)).collect()
 }
 
 impl Status<'_> {

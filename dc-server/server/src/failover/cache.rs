@@ -92,8 +92,8 @@ struct RulesVersion {
     /// Index of the last change of any resolver for a service lookup, or of any prepared query for
     /// the run of a query.
     rules: u64,
-    /// Index of the service's recorded failover; 0 if there is none.
-    failover: u64,
+    /// The indexes of the service's stored failover and sizes; 0 for a record that does not exist.
+    records: [u64; 2],
     /// Index of the last change of the stored drains.
     drains: u64,
     /// The value of [`Failover::observations_version`].
@@ -213,11 +213,12 @@ impl Failover {
     }
 
     fn rules_version(&self, state: &CurrentState, key: &DecisionKey) -> RulesVersion {
-        let stored = key.subject.as_service().and_then(|it| state.failovers().get(&it.name));
+        let service = key.subject.as_service().map(|it| &it.name);
+        let indexes = |name| [state.failovers().index_of(name), state.sizes().index_of(name)];
         RulesVersion {
             federation: self.federation_versions(&key.subject).map(|it| *it.borrow()).sum(),
             rules: key.subject.rules_index(state),
-            failover: stored.map_or(0, |stored| stored.modify_index),
+            records: service.map(indexes).unwrap_or_default(),
             drains: state.drains().index(),
             observations: *self.observations_version.borrow(),
         }
@@ -236,7 +237,7 @@ impl Decisions {
         rules: RulesVersion,
         before: Option<&CachedDecision>,
     ) -> CachedDecision {
-        let parts = decision.plan.catalog_parts(view, decision.targets_read).into_iter();
+        let parts = decision.plan.catalog_parts(view, decision.candidates.len()).into_iter();
         let versions = parts.map(|(dc, part)| {
             let version = view.state(&dc).map(|state| query::version(state, &part));
             (dc, part, version)
@@ -334,7 +335,7 @@ mod tests {
     ) -> CachedDecision {
         let decision = decide(view, &FailoverSubject::service(&"web".into())).unwrap().unwrap();
         let rules =
-            RulesVersion { federation: 0, rules: 0, failover: 0, drains: 0, observations: 0 };
+            RulesVersion { federation: 0, rules: 0, records: [0; 2], drains: 0, observations: 0 };
         decisions.with_versions(view, decision, rules, before)
     }
 

@@ -8,32 +8,41 @@
 //! | --- | --- |
 //! | its datacenter or a mesh gateway cannot be reached | 0 |
 //! | fewer instances than `min_healthy` | 0; with `spill`, the healthy part of the minimum |
-//! | failed instances | `healthy / (normal * return_healthy)`, as sums of weights |
+//! | missing instances ([`super::size`]) | `healthy / (normal * return_healthy)`, as sums of weights |
 //! | a drain | the part that has not moved |
 //! | a lossy, slow or leaderless datacenter | the part that its substitutes cannot carry |
 //! | callers cannot connect to its instances ([`super::signals`]) | 0 |
 //! | errors | the step of the move, or the part that its substitutes cannot carry |
 //! | the leader has stored a ceiling ([`super::progress`]) | the stored ceiling |
 //!
-//! The row for failed instances only applies with `by_capacity`, `weights` or a stored ceiling, and never
-//! with `spill`. In a plain order of preference, failed instances move no lookups while `min_healthy` is met.
+//! The row for missing instances only applies with `by_capacity`, `weights` or a stored ceiling, and never
+//! with `spill`. In a plain order of preference, missing instances move no lookups while `min_healthy` is met.
+//! [`super::comparison`] exempts a target from that row, and from a percentage in `min_healthy`.
 //!
 //! Example with `by_capacity`: ten instances of weight 1, and `return_healthy` is 80 %. Four fail, so the
 //! ceiling is 6 / (10 * 0.8) = 0.75, and the leader stores 75 %. The four are deregistered: the normal
-//! capacity is still 10. Four new ones pass: the stored ceiling is now the lowest limit, until the leader
+//! size is still 10. Four new ones pass: the stored ceiling is now the lowest limit, until the leader
 //! raises it.
 
 use answers::forecast::Reason;
-use api::failover_policy::{FailoverPolicy, InstanceCount};
+use api::failover_policy::{FailoverMode, FailoverPolicy, InstanceCount, MinHealthy};
 use state::failovers::StoredCeiling;
 
 /// The facts about a target from which its ceiling is calculated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct TargetStatus {
     pub count: InstanceCount,
-    /// The normal capacity: the sum of the weights of the target's instances when none has failed. Invariant:
-    /// `normal >= count.healthy_weight`, if both are about the same instances.
+    /// The healthy and the registered instances of the service that the lookup's tags or filter leave out. A number in
+    /// `min_healthy` may be a quorum, so it counts them too.
+    pub unselected: (usize, usize),
+    /// The normal size, as a sum of weights. Only a declared size can be less than `count.healthy_weight`.
     pub normal: u64,
+    /// Whether an instance is missing because it has failed, and not only because of a deployment.
+    pub has_failed: bool,
+    pub exemption: Exemption,
+    /// Whether the target's lookups overload a target that has [collapsed](Self::has_collapsed), so that they return
+    /// without a hold-down time and without steps.
+    pub is_urgent: bool,
     /// Whether the callers can reach the target: its datacenter accepts requests, and any mesh
     /// gateways on the route are working.
     pub reachable: bool,
@@ -51,6 +60,17 @@ pub struct TargetStatus {
     /// The percentage of the [`StoredCeiling`] that the leader has stored for the target; `None` if there is
     /// none.
     pub stored: Option<u8>,
+}
+
+/// The rules that do not apply to a target, because other targets would be overloaded without it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Exemption {
+    #[default]
+    None,
+    /// Its lookups return without waiting for `return_healthy`.
+    ReturnHealthy,
+    /// In addition, its missing instances do not lower its ceiling, and `by_capacity` tries the targets in order.
+    MissingInstances,
 }
 
 /// The limits on the lookups of a target, as in the table in the module documentation; `instances`
@@ -73,17 +93,23 @@ impl TargetStatus {
         self.reachable && self.count.healthy > 0
     }
 
+    /// Returns whether more than half of the target's normal size is missing.
+    pub fn has_collapsed(&self) -> bool {
+        2 * self.count.healthy_weight < self.normal
+    }
+
     /// Returns whether the target is reachable and meets `min_healthy`.
     pub fn is_sufficient(&self, policy: &FailoverPolicy) -> bool {
-        self.reachable && policy.min_healthy.fulfilment(self.count, self.normal) >= 1.0
+        self.reachable && self.fulfilment(policy) >= 1.0
     }
 
     /// Returns whether the target has recovered enough to take lookups back: it meets both `return_healthy`
     /// and `min_healthy`. With `spill`, one healthy instance replaces `min_healthy`, because the target may
     /// be smaller than that minimum by design.
     pub fn is_complete(&self, policy: &FailoverPolicy) -> bool {
-        let may_answer = if policy.spill { self.is_usable() } else { self.is_sufficient(policy) };
-        may_answer && self.health(policy) >= 1.0
+        let is_spill = policy.mode == FailoverMode::Spill;
+        let may_answer = if is_spill { self.is_usable() } else { self.is_sufficient(policy) };
+        may_answer && (self.exemption != Exemption::None || self.health(policy) >= 1.0)
     }
 
     /// Returns the status that the target would have if all its instances failed.
@@ -93,21 +119,39 @@ impl TargetStatus {
     }
 
     /// Returns the status that the target would have if nothing limited it: reachable, not drained, and at
-    /// its normal capacity. A target that never had instances still has none.
+    /// its normal size. A target that never had instances still has none.
     pub fn intact(self) -> Self {
-        let normal = self.normal;
+        let normal = self.capacity();
         let mean = self.count.total_weight.checked_div(self.count.total as u64).unwrap_or(1);
         let healthy = normal.div_ceil(mean.max(1)) as usize;
         let count = InstanceCount { healthy, healthy_weight: normal, ..self.count };
-        Self { count, normal, reachable: true, weight: self.weight, ..Self::default() }
+        let unselected = (self.unselected.1, self.unselected.1);
+        Self { count, unselected, normal, reachable: true, weight: self.weight, ..Self::default() }
     }
 
     pub fn with_stored(self, stored: Option<&StoredCeiling>) -> Self {
         Self { stored: stored.map(|ceiling| ceiling.percent), ..self }
     }
 
+    /// Returns the capacity that the target has if it is intact.
+    pub fn capacity(&self) -> u64 {
+        self.normal.max(self.count.healthy_weight)
+    }
+
+    /// Returns how much of `min_healthy` is met: 1 or more if the instances are enough.
+    fn fulfilment(&self, policy: &FailoverPolicy) -> f64 {
+        match policy.min_healthy {
+            _ if self.count.healthy == 0 => 0.0,
+            MinHealthy::Percent(_) if self.exemption == Exemption::MissingInstances => 1.0,
+            minimum => {
+                let healthy = self.count.healthy + self.unselected.0;
+                minimum.fulfilment(InstanceCount { healthy, ..self.count }, self.normal)
+            }
+        }
+    }
+
     /// Returns the healthy capacity divided by the capacity that `return_healthy` requires. With a normal
-    /// capacity of 10 and 80 %, a healthy capacity of 6 gives 6 / 8 = 0.75, and one of 10 gives 1.25.
+    /// size of 10 and 80 %, a healthy capacity of 6 gives 6 / 8 = 0.75, and one of 10 gives 1.25.
     fn health(&self, policy: &FailoverPolicy) -> f64 {
         let required = self.normal * u64::from(policy.return_healthy.0);
         (self.count.healthy_weight * 100) as f64 / required.max(1) as f64
@@ -119,10 +163,13 @@ impl Ceiling {
     /// `instances` may be too low: [`ceilings`] corrects them by what the other targets can carry.
     pub fn of(policy: &FailoverPolicy, target: &TargetStatus) -> Self {
         // In a plain order of preference, a target keeps all lookups until it falls below `min_healthy`.
-        let is_proportional =
-            policy.by_capacity || !policy.weights.is_empty() || target.stored.is_some();
-        let instances = match policy.min_healthy.fulfilment(target.count, target.normal) {
-            fulfilment if policy.spill => fulfilment,
+        let is_proportional = match target.exemption {
+            Exemption::None => policy.mode.is_proportional() || target.stored.is_some(),
+            Exemption::ReturnHealthy => policy.mode.is_proportional(),
+            Exemption::MissingInstances => false,
+        };
+        let instances = match target.fulfilment(policy) {
+            fulfilment if policy.mode == FailoverMode::Spill => fulfilment,
             ..1.0 => 0.0,
             _ if is_proportional => target.health(policy),
             _ => 1.0,
@@ -140,13 +187,17 @@ impl Ceiling {
 
     /// Returns the lowest limit.
     pub fn value(&self) -> f64 {
-        self.damage().min(self.drain).min(self.stored)
+        self.by_condition().min(self.drain).min(self.stored)
     }
 
-    /// Returns the lowest limit that a present failure causes, leaving out the drain and the stored
-    /// ceiling. Despite the name, 1 means no damage, and 0 that the target accepts no lookups.
-    pub fn damage(&self) -> f64 {
-        self.reach.min(self.instances).min(self.degraded).min(self.path).min(self.errors)
+    /// Returns the lowest limit that the present condition of the target causes, without the drain and the stored ceiling.
+    pub fn by_condition(&self) -> f64 {
+        self.instances.min(self.errors).min(self.by_connection())
+    }
+
+    /// Returns the lowest limit that the connection between the callers and the target causes.
+    pub fn by_connection(&self) -> f64 {
+        self.reach.min(self.degraded).min(self.path)
     }
 
     /// Returns the reason for the lowest limit; `Waiting` if only the stored ceiling is that low. The result
@@ -169,7 +220,7 @@ impl Ceiling {
 /// is the requested target.
 ///
 /// A degraded target, or one with errors, still answers, so it keeps the lookups that its substitutes cannot
-/// carry. If its normal capacity is 10, `return_healthy` is 80 %, and the substitute has a capacity of 6, it
+/// carry. If its normal size is 10, `return_healthy` is 80 %, and the substitute has a capacity of 6, it
 /// keeps at least 1 - 6 / 8 = 25 %.
 ///
 /// With `by_capacity`, failed instances do not lower the requested target's ceiling below its part of the
@@ -189,9 +240,9 @@ pub fn ceilings(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<Ceilin
             ceilings[at].degraded = not_carried;
         }
     }
-    if policy.by_capacity && ceilings[0].instances > 0.0 {
+    if policy.mode == FailoverMode::ByCapacity && ceilings[0].instances > 0.0 {
         // Small substitutes must not get more lookups for their weight than the instances that are left.
-        let others = targets[1..].iter().map(|target| target.normal).sum::<u64>() as f64;
+        let others = targets[1..].iter().map(TargetStatus::capacity).sum::<u64>() as f64;
         let healthy = targets[0].count.healthy_weight as f64;
         ceilings[0].instances = ceilings[0].instances.max(healthy / (healthy + others));
     }
@@ -207,7 +258,7 @@ fn carried<'a>(
     let receivers = others.filter(|(_, ceiling)| ceiling.value() > 0.0).map(|(target, ceiling)| {
         (target.count.healthy_weight, ceiling.value() == 1.0 && !target.is_degraded)
     });
-    if policy.by_capacity {
+    if policy.mode == FailoverMode::ByCapacity {
         return receivers
             .filter(|(_, accepts_all)| *accepts_all)
             .map(|(capacity, _)| capacity)

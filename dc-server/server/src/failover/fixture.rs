@@ -8,15 +8,15 @@ use api::{
     failover_policy::FailoverPolicy,
 };
 use serde_json::{Value, json};
-use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp};
+use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, sizes::InstanceFilter};
 use topology::Datacenter;
 use wan_federation::DatacenterHealth;
 
 use super::{
+    candidate::Candidate,
     ceiling::TargetStatus,
-    decision::Candidate,
     plan::FailoverTarget,
-    subject::{FailoverSubject, InstanceFilter, ServiceSubject},
+    subject::{FailoverSubject, ServiceSubject},
     view::{DatacenterView, FederationView},
 };
 
@@ -27,7 +27,14 @@ pub(super) fn dc(number: usize) -> Datacenter {
 /// The target `web` in a datacenter.
 pub(super) fn candidate(number: usize, status: TargetStatus) -> Candidate {
     let target = FailoverTarget { dc: Some(dc(number)), ..FailoverTarget::local("web".into()) };
-    Candidate { name: target.name(&dc(1)), target, status, stored: None }
+    Candidate {
+        name: target.name(&dc(1)),
+        target,
+        status,
+        stored: None,
+        size: Default::default(),
+        is_declared: false,
+    }
 }
 
 pub(super) fn tagged(service: &str, tag: &str) -> FailoverSubject {
@@ -78,8 +85,12 @@ impl TestFederation {
 
     /// Adds a resolver with this `Failover` section to all datacenters.
     pub(super) fn resolver(&mut self, name: &str, failover: &Value) {
-        let entry = json!({ "Kind": "service-resolver", "Name": name, "Failover": failover });
-        let definition = ConfigEntryDefinition::from_json(&entry).unwrap();
+        self.entry(&json!({ "Kind": "service-resolver", "Name": name, "Failover": failover }));
+    }
+
+    /// Adds a configuration entry to all datacenters.
+    pub(super) fn entry(&mut self, entry: &Value) {
+        let definition = ConfigEntryDefinition::from_json(entry).unwrap();
         let op = WriteOp::ConfigSet { definition, cas: None };
         self.states.iter_mut().for_each(|state| apply(state, &op));
     }

@@ -6,6 +6,7 @@
 //! contacted datacenter   forecasts of all datacenters, available instances ─▶ report
 //! ```
 
+mod load;
 mod pending_return;
 pub mod report;
 
@@ -23,8 +24,10 @@ use serde::{Deserialize, Serialize};
 use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
+    candidate::Targets,
     decision::{Decision, decide},
     plan::FailoverTarget,
+    scope,
     shares::percent,
     subject::FailoverSubject,
     view::FederationView,
@@ -38,8 +41,7 @@ pub struct DatacenterForecast {
     pub datacenter: Datacenter,
     /// The services that are registered in this datacenter or reached through a policy, sorted by name.
     pub services: Vec<ServiceForecast>,
-    /// Lookups that are in use, and go to other datacenters than the lookups of their whole
-    /// service: now, after the loss or after the drain.
+    /// Lookups that are in use, and differ from the lookups of their whole service: now, after the loss or after the drain.
     #[serde(default)]
     pub lookups: Vec<ServiceForecast>,
 }
@@ -62,8 +64,8 @@ pub type AvailableWeights = BTreeMap<Text, BTreeMap<Datacenter, u64>>;
 
 /// Returns where the lookups of the view's callers go now, and would go if the `lost` datacenters
 /// were lost or drained, for one service or all. `used` are the recent lookups of these callers
-/// with tags, subsets, queries and the like; each is only listed if it goes to other datacenters
-/// than its whole service.
+/// with tags, subsets, queries and the like; each is only listed if the forecast of
+/// its whole service does not hold for it.
 pub fn forecast(
     view: &FederationView,
     service: Option<&Text>,
@@ -71,7 +73,7 @@ pub fn forecast(
     lost: &[Datacenter],
 ) -> Result<DatacenterForecast, RpcError> {
     let changed = (!lost.is_empty()).then(|| (view.assume_lost(lost), view.assume_drained(lost)));
-    let views = Views { now: view, changed };
+    let views = Views { now: view, changed, lists_all_sizes: service.is_some() };
     let names = service.map_or_else(|| view.service_names(), |it| BTreeSet::from([it.clone()]));
     let mut services = BTreeMap::new();
     for name in &names {
@@ -80,13 +82,19 @@ pub fn forecast(
             services.insert(name.to_lowercase(), forecast);
         }
     }
+
     let mut lookups = Vec::new();
-    for subject in used {
+    for subject in used.iter().chain(&unused_scopes(view, used)) {
+        if let (Some(wanted), Some(lookup)) = (service, subject.as_service())
+            && !is_same_name(wanted, &lookup.name)
+        {
+            continue;
+        }
         // The query or the subset may have been deleted.
         let Ok(Some(mut lookup)) = views.subject(subject) else { continue };
         let whole = services.get(&lookup.service.to_lowercase());
         let is_wanted = service.is_none_or(|it| is_same_name(it, &lookup.service));
-        if is_wanted && whole.is_none_or(|it| places(&it.answers) != places(&lookup.answers)) {
+        if is_wanted && whole.is_none_or(|it| differs(subject, &lookup.answers, &it.answers)) {
             lookup.service = whole.map_or(lookup.service, |whole| whole.service.clone());
             lookup.answers.lookup = subject.to_string();
             lookups.push(lookup);
@@ -132,8 +140,17 @@ impl DatacenterForecast {
             if !is_visible(home, &forecast.service) {
                 return false;
             }
-            let Answers { now, then, drained, ceilings, failed_paths, pending_return, .. } =
-                &mut forecast.answers;
+            let Answers {
+                now,
+                then,
+                drained,
+                ceilings,
+                sizes,
+                overload,
+                failed_paths,
+                pending_return,
+                ..
+            } = &mut forecast.answers;
             failed_paths.retain(|it| is_visible(&it.datacenter, &it.service));
             if !access.here().allows_all(Resource::Node, Access::Read) {
                 failed_paths.iter_mut().for_each(|it| HIDDEN.clone_into(&mut it.error));
@@ -144,6 +161,8 @@ impl DatacenterForecast {
             }
             let service = &forecast.service;
             ceilings.retain(|it| is_visible(&it.datacenter, service));
+            sizes.retain(|it| is_visible(&it.datacenter, &it.service));
+            overload.take_if(|it| !is_visible(&it.datacenter, service));
             pending_return.take_if(|it| !it.incomplete.iter().all(|dc| is_visible(dc, service)));
             forecast.has_instances()
         };
@@ -164,6 +183,34 @@ impl ServiceForecast {
     }
 }
 
+/// Returns the lookups of the scopes that have records of their own, although no server remembers their use. They may
+/// count for the alert, so the status must list them.
+fn unused_scopes(view: &FederationView, used: &[FailoverSubject]) -> Vec<FailoverSubject> {
+    let state = view.rules();
+    let plain = used.iter().filter_map(FailoverSubject::as_service).filter(|it| !it.connect);
+    let used = BTreeSet::from_iter(plain.map(|it| (&it.name, scope::of(it, state))));
+    let stored = state
+        .sizes()
+        .all()
+        .flat_map(|(name, sizes)| sizes.scopes.iter().map(move |it| (name, it.clone())));
+    stored.filter(|it| !used.contains(it)).map(|(name, it)| scope::subject(name, &it)).collect()
+}
+
+/// Returns whether the forecast of the `whole` service does not hold for a lookup: it goes to other datacenters, or its
+/// scope has other shares or waits, or has other instances that a loss would make take over.
+fn differs(subject: &FailoverSubject, lookup: &Answers, whole: &Answers) -> bool {
+    let is_scoped =
+        subject.as_service().is_some_and(|it| it.filter.is_some() || it.target.subset.is_some());
+    let shares = |answers: &Answers| Vec::from_iter(answers.now.iter().map(|group| group.share));
+    let drained = lookup.drained.as_ref().map_or(&lookup.now, |drained| &drained.instances);
+    let has_own_load =
+        *drained != lookup.now && (lookup.now != whole.now || lookup.drained != whole.drained);
+    let has_own_state = shares(lookup) != shares(whole)
+        || lookup.pending_return.is_some() != whole.pending_return.is_some()
+        || lookup.overload.is_some() != whole.overload.is_some();
+    places(lookup) != places(whole) || (is_scoped && (has_own_state || has_own_load))
+}
+
 /// Returns the datacenters that answer now, after the loss, and after the drain.
 fn places(answers: &Answers) -> [BTreeSet<&Datacenter>; 3] {
     let drained = answers.drained.as_ref().map_or(&[][..], |it| &it.instances);
@@ -176,6 +223,8 @@ struct Views<'a> {
     /// The view after the loss of the given datacenters, and the view after their drain; `None` if none are
     /// given.
     changed: Option<(FederationView, FederationView)>,
+    /// Whether to count the substitutes for their sizes even if the requested target answers alone.
+    lists_all_sizes: bool,
 }
 
 impl Views<'_> {
@@ -228,6 +277,8 @@ impl Views<'_> {
             reason: targets.values().map(|it| it.reason).max().unwrap_or_default(),
             moved: targets.values().map(|it| it.moved).max().unwrap_or(0),
             ceilings: targets.values().flat_map(|it| it.ceilings.clone()).collect(),
+            sizes: targets.values().flat_map(|it| it.sizes.clone()).collect(),
+            overload: targets.values().find_map(|it| it.overload.clone()),
             failed_paths: targets.values().flat_map(|it| it.failed_paths.clone()).collect(),
             pending_return: targets.values().find_map(|it| it.pending_return.clone()),
             then: if routes.iter().any(would_fail) { Vec::new() } else { then },
@@ -261,6 +312,10 @@ impl Views<'_> {
                 reason: after_drain.reason,
             });
         }
+
+        let all_targets =
+            self.lists_all_sizes.then(|| Targets::new(view, &decision.plan, subject).all());
+        let all_targets = all_targets.transpose()?;
         let has_resolver = view.rules().config_entries().resolver(&service).is_some();
         let answers = Answers {
             lookup: String::new(),
@@ -272,6 +327,12 @@ impl Views<'_> {
             reason: decision.reason,
             moved: decision.moved,
             ceilings: target_ceilings(view, &decision),
+            sizes: load::sizes(
+                view,
+                all_targets.as_ref().unwrap_or(&decision.candidates),
+                &decision,
+            ),
+            overload: load::overload(view, &decision),
             failed_paths: failed_paths(view, &decision),
             pending_return: pending_return::describe(view, &decision),
             then,

@@ -21,11 +21,13 @@ use api::{
 use state::{
     catalog::{Catalog, CatalogPart, kind_group},
     config_entries::ConfigEntryTable,
+    sizes::InstanceFilter,
 };
 use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
-    subject::{FailoverSubject, InstanceFilter, ServiceSubject},
+    comparison::Comparison,
+    subject::{FailoverSubject, ServiceSubject},
     view::FederationView,
 };
 use crate::query::service_parts;
@@ -50,6 +52,9 @@ pub struct FailoverPlan {
     pub policy: FailoverPolicy,
     /// The requested target first, then its substitutes in order of preference.
     pub targets: Vec<FailoverTarget>,
+    /// How many substitutes come before the requested target in the policy's own list, which the callers of other
+    /// datacenters follow; `None` if the list lacks the requested target.
+    pub listed_after: Option<usize>,
     /// The mesh gateways that the caller needs for targets in other datacenters.
     pub gateway: GatewayMode,
 }
@@ -103,8 +108,25 @@ pub fn gateway_lookup(is_of_callers: bool) -> CatalogLookup {
 }
 
 impl FailoverPlan {
-    fn new(policy: FailoverPolicy, targets: impl Iterator<Item = FailoverTarget>) -> Self {
-        Self { policy, targets: deduplicate(targets), gateway: GatewayMode::None }
+    fn new(
+        policy: FailoverPolicy,
+        requested: FailoverTarget,
+        listed: impl IntoIterator<Item = FailoverTarget>,
+    ) -> Self {
+        let mut targets = vec![requested];
+        let mut listed_after = None;
+        for target in listed {
+            match targets.iter().position(|known| *known == target) {
+                None => targets.push(target),
+                Some(0) => listed_after = listed_after.or(Some(targets.len() - 1)),
+                Some(_) => {}
+            }
+        }
+        Self { policy, targets, listed_after, gateway: GatewayMode::None }
+    }
+
+    pub(super) fn comparison(&self) -> Comparison<'_> {
+        Comparison { policy: &self.policy, listed_after: self.listed_after }
     }
 
     /// Returns the parts of the catalogs that a decision reads for the first `targets` targets of the plan:
@@ -145,7 +167,7 @@ pub fn plan(
     // The service `consul` never fails over: the servers of other datacenters have other keys, locks and
     // sessions.
     if requested.service.eq_ignore_ascii_case(CONSUL_SERVICE) {
-        return FailoverPlan::new(FailoverPolicy::default(), [local].into_iter());
+        return FailoverPlan::new(FailoverPolicy::default(), local, []);
     }
     let failover = resolver.and_then(|it| it.failover(requested.subset.as_deref()));
     if let Some(failover) = failover {
@@ -153,7 +175,17 @@ pub fn plan(
             let (step, resolver) = requested.follow(other).resolve(entries);
             target(home, &step, resolver)
         });
-        return FailoverPlan::new(failover.policy.clone(), [local].into_iter().chain(others));
+        let mut policy = failover.policy.clone();
+        // The sizes in the section for all subsets are those of the default subset.
+        let shares_section = |resolver: &ServiceResolver| {
+            let other =
+                requested.subset.as_ref().filter(|it| resolver.default_subset.as_ref() != Some(it));
+            other.is_some_and(|subset| !resolver.has_own_failover(subset))
+        };
+        if resolver.is_some_and(shares_section) {
+            policy.normal_sizes.clear();
+        }
+        return FailoverPlan::new(policy, local, others);
     }
     let policy = default.cloned().unwrap_or_default();
     let dcs = match (default.map(|it| &it.to), &local.dc) {
@@ -161,12 +193,14 @@ pub fn plan(
         // default policy must not override.
         (None, _) | (_, Some(_)) => Vec::new(),
         (Some(DatacenterPreference::These(dcs)), None) => dcs.clone(),
-        (Some(DatacenterPreference::Nearest(limit)), None) => nearest(*limit),
+        // It is not known which datacenter is nearest to the others, so it may be this one.
+        (Some(DatacenterPreference::Nearest(limit)), None) => {
+            [home.clone()].into_iter().chain(nearest(*limit)).collect()
+        }
     };
-    let others = dcs.into_iter().filter(|dc| dc != home);
-    let others =
-        others.map(|dc| FailoverTarget { dc: Some(dc), ..local.clone() }).collect::<Vec<_>>();
-    FailoverPlan::new(policy, [local].into_iter().chain(others))
+    let in_datacenter =
+        |dc| FailoverTarget { dc: Some(dc).filter(|dc| dc != home), ..local.clone() };
+    FailoverPlan::new(policy, local.clone(), dcs.into_iter().map(in_datacenter))
 }
 
 /// Plans the run of a prepared query: `home` first, then the nearest datacenters, then the datacenters that the query
@@ -184,7 +218,7 @@ pub fn plan_query(
         others.map(|dc| FailoverTarget { dc: Some(dc), ..local.clone() }).collect::<Vec<_>>();
     // As in Consul, the local datacenter answers again as soon as it has any instance.
     let policy = FailoverPolicy { hold_down: Duration::ZERO, ..FailoverPolicy::default() };
-    FailoverPlan::new(policy, [local].into_iter().chain(others))
+    FailoverPlan::new(policy, local, others)
 }
 
 fn target(
@@ -210,16 +244,6 @@ fn both_filters(one: &Text, other: &Text) -> Text {
         ("", _) => other.clone(),
         _ => format!("({one}) and ({other})").into(),
     }
-}
-
-fn deduplicate(targets: impl Iterator<Item = FailoverTarget>) -> Vec<FailoverTarget> {
-    let mut all = Vec::new();
-    for target in targets {
-        if !all.contains(&target) {
-            all.push(target);
-        }
-    }
-    all
 }
 
 impl FailoverTarget {

@@ -4,30 +4,36 @@
 //! to take lookups back. Points in time count from the start of the server.
 //!
 //! ```text
-//! damage ──▶ the ceiling falls at once
-//!                 │ return_healthy is met again
-//!                 ▼
-//!            permission, if the return is manual ──▶ hold-down time ──▶ ten steps ──▶ removed at 100 %
+//!                           operator, if the        complete for the           ten steps
+//! the ceiling               return is manual        hold-down time
+//! falls at once ──▶ Waiting ───────────────▶ Permitted ───────────▶ Rising ──────────▶ removed at 100 %
+//!                      ▲                         │                     │
+//!                      └─────────────────────────┴─────────────────────┘ a setback during the return
 //! ```
 //!
 //! A ceiling is only stored if it moves lookups. A drain only lowers the stored ceiling of a target
 //! that is not complete, because a drain returns in steps of its own. If a target fails again
-//! during or soon after a return (a relapse), its next hold-down time is twice as long.
+//! during or soon after a return (a relapse), its next hold-down time is twice as long. A ceiling that a deployment has
+//! lowered needs no permission, and is no relapse.
 //!
 //! Errors that proxies report can also move lookups away, in steps. If such a move takes a step
-//! back, the ceiling rises at once, because the targets that received the lookups are overloaded.
+//! back, the ceiling rises at once, because the targets that received the lookups are overloaded. So it does if the comparison
+//! finds that these targets have collapsed.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use api::{
     catalog::Text,
     failover_policy::{FailoverPolicy, ReturnMode},
 };
-use state::failovers::StoredCeiling;
+use state::failovers::{CeilingCause, ReturnPhase, StoredCeiling};
 
 use super::{
+    candidate::Candidate,
     ceiling::{Ceiling, TargetStatus, ceilings},
-    decision::Candidate,
     shares::{EPSILON, divide, intact_share},
 };
 
@@ -72,18 +78,14 @@ pub fn advance(
     let mut statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
     let present = candidates.iter().zip(ceilings(policy, &statuses));
     let followed = present.map(|(candidate, ceiling)| timers.follow(candidate, &ceiling));
-    let (mut next, setbacks): (Vec<_>, Vec<_>) = followed.unzip();
+    let mut next = Vec::from_iter(followed);
     for (status, stored) in statuses.iter_mut().zip(&next) {
         *status = status.with_stored(stored.as_ref());
     }
+
     for (at, candidate) in candidates.iter().enumerate() {
-        let Some(mut stored) = next[at].take() else { continue };
-        let shares = divide(policy, &statuses);
-        // If this failure forces the lookups onto targets that all wait for an operator, they may later leave
-        // those targets and return here without an operator.
-        stored.may_return |= setbacks[at] && are_all_waiting(policy, candidates, &shares, at);
         let is_new = candidate.stored.is_none();
-        next[at] = is_needed(policy, &statuses, &shares, at, &stored, is_new).then_some(stored);
+        next[at].take_if(|stored| !is_needed(policy, &statuses, at, stored, is_new));
         statuses[at] = statuses[at].with_stored(next[at].as_ref());
         if next[at].is_none() {
             timers.memory.next_steps.remove(&candidate.name);
@@ -101,33 +103,49 @@ pub fn hold_down(policy: &FailoverPolicy, stored: &StoredCeiling) -> Duration {
 /// Returns whether the return to a target waits for an operator to run `causeway failover return`.
 /// A ceiling that follows a move because of errors still rises when that move takes a step back.
 pub fn needs_permission(policy: &FailoverPolicy, stored: &StoredCeiling) -> bool {
-    policy.returns == ReturnMode::Manual && !stored.may_return
+    policy.returns == ReturnMode::Manual && awaits_permission(stored)
 }
 
-/// Returns the ceiling of a target after an operator has permitted the return, which also resets
-/// its relapses; `None` if no ceiling is stored. If the service was made smaller or removed in a
-/// reachable datacenter, its present size becomes the normal capacity.
+/// Returns whether a ceiling waits for an operator if its return is manual.
+pub fn awaits_permission(stored: &StoredCeiling) -> bool {
+    stored.phase == ReturnPhase::Waiting && stored.cause != CeilingCause::Deployment
+}
+
+/// Returns the ceiling after an operator has permitted the return, which also resets its relapses. If the service was
+/// made smaller or removed in a reachable datacenter, its present size becomes normal.
 pub fn permit_return(Candidate { stored, status, .. }: &Candidate) -> Option<StoredCeiling> {
     let stored = stored.clone()?;
     let registered = if status.reachable { status.count.total_weight } else { u64::MAX };
-    let normal = stored.normal.min(registered);
-    Some(StoredCeiling { normal, may_return: true, relapses: 0, ..stored })
+    let phase = ReturnPhase::from_flags(stored.phase == ReturnPhase::Rising, true);
+    Some(StoredCeiling { normal: stored.normal.min(registered), phase, relapses: 0, ..stored })
 }
 
-/// Returns whether other targets than the one at index `at` answer, and all of those targets wait
-/// for an operator.
-fn are_all_waiting(
+/// While the requested target has recovered and only waits for an operator, holds back the substitutes that wait for an
+/// operator in their own datacenters. Otherwise two healthy datacenters would send their callers to each other. If all
+/// targets wait, the first one answers.
+pub fn adopt_waits(
     policy: &FailoverPolicy,
-    candidates: &[Candidate],
-    shares: &[f64],
-    at: usize,
-) -> bool {
-    let mut others =
-        (0..shares.len()).filter(|other| *other != at && shares[*other] > 0.0).peekable();
-    let waits = |other: usize| {
-        candidates[other].stored.as_ref().is_some_and(|it| needs_permission(policy, it))
-    };
-    others.peek().is_some() && others.all(waits)
+    candidates: &mut [Candidate],
+    waiting: &BTreeSet<Text>,
+) {
+    let Candidate { stored, status, .. } = &candidates[0];
+    let has_recovered = status.is_complete(policy);
+    let only_waits =
+        has_recovered && stored.as_ref().is_some_and(|it| needs_permission(policy, it));
+    for Candidate { name, status, stored, .. } in &mut candidates[1..] {
+        if only_waits && waiting.contains(name) && status.is_complete(policy) {
+            let cause = CeilingCause::RemoteWait;
+            *stored = Some(StoredCeiling {
+                target: name.clone(),
+                normal: status.normal,
+                cause,
+                ..Default::default()
+            });
+        }
+        // A requested target that fails again needs its substitutes.
+        stored.take_if(|stored| stored.cause == CeilingCause::RemoteWait && !has_recovered);
+        *status = status.with_stored(stored.as_ref());
+    }
 }
 
 /// Returns whether the ceiling of the target at index `at` must be stored: it moves lookups, or it
@@ -136,11 +154,11 @@ fn are_all_waiting(
 fn is_needed(
     policy: &FailoverPolicy,
     statuses: &[TargetStatus],
-    shares: &[f64],
     at: usize,
     stored: &StoredCeiling,
     is_new: bool,
 ) -> bool {
+    let shares = divide(policy, statuses);
     let usual = intact_share(policy, statuses, at);
     let moves_lookups = usual > shares[at] + EPSILON && shares.iter().any(|share| *share > 0.0);
     // A waiting target answers if no other one can. Its ceiling then moves nothing, but must stay until the
@@ -150,6 +168,31 @@ fn is_needed(
     // 0. It still counts as having had lookups while the requested target does not answer all of them.
     let has_had_lookups = usual > 0.0 || (!statuses[at].reachable && shares[0] < 1.0 - EPSILON);
     moves_lookups || (!is_new && waits && has_had_lookups)
+}
+
+/// Returns why a target is limited. A ceiling that a failure has lowered keeps that cause during its return, but not if
+/// it only stays low because the service was scaled in.
+fn cause(policy: &FailoverPolicy, candidate: &Candidate, present: &Ceiling) -> CeilingCause {
+    let Candidate { status, stored, .. } = candidate;
+    let is_complete = status.is_complete(policy);
+    let lacks_instances = present.instances < 1.0 || !is_complete;
+    let found = if status.errors.is_some() && present.errors <= present.by_condition() {
+        CeilingCause::Errors
+    } else if present.by_connection() < 1.0 || (lacks_instances && status.has_failed) {
+        CeilingCause::Failure
+    } else {
+        CeilingCause::Deployment
+    };
+
+    let Some(stored) = stored else { return found };
+    match (stored.cause, found) {
+        (CeilingCause::Deployment, _) | (CeilingCause::Errors, CeilingCause::Errors) => found,
+        (CeilingCause::RemoteWait, CeilingCause::Deployment) => CeilingCause::RemoteWait,
+        (_, CeilingCause::Deployment) if lacks_instances && !needs_permission(policy, stored) => {
+            found
+        }
+        _ => CeilingCause::Failure,
+    }
 }
 
 struct Timers<'a> {
@@ -163,46 +206,49 @@ struct Timers<'a> {
 
 impl Timers<'_> {
     /// Lowers the stored ceiling of a target to the `present` one at once, or raises it, but only while the
-    /// target is complete. Returns the new ceiling, or `None` once it is 100 %, and whether this is a
-    /// setback: the target has just failed, for the first time or during its return.
-    fn follow(
-        &mut self,
-        candidate: &Candidate,
-        present: &Ceiling,
-    ) -> (Option<StoredCeiling>, bool) {
+    /// target is complete. Returns the new ceiling, or `None` once it is 100 %.
+    fn follow(&mut self, candidate: &Candidate, present: &Ceiling) -> Option<StoredCeiling> {
         let Candidate { name, status, stored, .. } = candidate;
         let is_complete = status.is_complete(self.policy);
-        let limit =
-            if is_complete { present.damage() } else { present.damage().min(present.drain) };
+        let limit = present.by_condition().min(if is_complete { 1.0 } else { present.drain });
         let limit = (limit * 100.0 - EPSILON).ceil() as u8;
+
         let unlimited =
             || StoredCeiling { target: name.clone(), percent: 100, ..Default::default() };
         let mut next = stored.clone().unwrap_or_else(unlimited);
+        next.cause = cause(self.policy, candidate, present);
         let falls = limit < next.percent;
-        let is_returning = next.is_rising || self.due.contains_key(name);
-        let is_setback =
-            if is_returning { falls || !is_complete } else { falls && stored.is_none() };
-        if is_setback {
-            next.may_return = false;
-            next.relapses = (next.relapses + u8::from(next.is_rising)).min(RELAPSES_MAX);
+        let is_returning = next.phase == ReturnPhase::Rising || self.due.contains_key(name);
+        if falls || (is_returning && !is_complete) {
+            next.relapses = self.relapses(&next, falls);
+            next.phase = if is_returning { ReturnPhase::Waiting } else { next.phase };
         }
         if falls {
             next.percent = limit;
             next.normal = status.normal;
-            let probation = self.memory.probations.get(name);
-            next.relapses =
-                probation.map_or(next.relapses, |(_, relapses)| (relapses + 1).min(RELAPSES_MAX));
         }
-        let is_only_errors = status.errors.is_some() && present.errors <= present.damage();
-        next.follows_errors = is_only_errors && (next.follows_errors || stored.is_none());
-        if limit > next.percent && is_complete && next.follows_errors {
-            next.percent = limit;
-        } else if limit > next.percent && is_complete {
-            next = self.raise(next, limit);
-        } else {
-            next.is_rising = false;
+
+        match next.cause {
+            _ if limit <= next.percent || !is_complete => {
+                next.phase = ReturnPhase::from_flags(false, next.phase != ReturnPhase::Waiting);
+            }
+            CeilingCause::Errors => next.percent = limit,
+            _ if status.is_urgent && !needs_permission(self.policy, &next) => next.percent = limit,
+            _ => next = self.raise(next, limit),
         }
-        ((next.percent < 100).then_some(next), is_setback)
+        debug_assert!(next.percent <= limit, "a stored ceiling is never above the present one");
+        (next.percent < 100).then_some(next)
+    }
+
+    /// Returns the relapses of a target that has just got worse.
+    fn relapses(&self, stored: &StoredCeiling, falls: bool) -> u8 {
+        let probation = self.memory.probations.get(&stored.target).filter(|_| falls);
+        let relapses = match probation {
+            _ if stored.cause == CeilingCause::Deployment => stored.relapses,
+            Some((_, relapses)) => relapses + 1,
+            None => stored.relapses + u8::from(stored.phase == ReturnPhase::Rising),
+        };
+        relapses.min(RELAPSES_MAX)
     }
 
     /// Raises a ceiling by the steps that are due, up to `limit` percent, unless it waits for an
@@ -214,18 +260,19 @@ impl Timers<'_> {
             return stored;
         }
         let step = policy.return_over() / u32::from(100 / STEP_PERCENT);
-        let wait = if stored.is_rising { step } else { hold_down(policy, &stored) };
+        let wait =
+            if stored.phase == ReturnPhase::Rising { step } else { hold_down(policy, &stored) };
         let first = now.saturating_add(wait);
         // Take the earlier time: an operator may have reset the relapses, which shortens the hold-down time.
         let mut due = self.due.get(&stored.target).map_or(first, |due| first.min(*due));
         while due <= now && stored.percent < limit {
             stored.percent = (stored.percent + STEP_PERCENT).min(limit);
-            stored.is_rising = true;
+            stored.phase = ReturnPhase::Rising;
             due = due.saturating_add(step);
         }
         if stored.percent < limit {
             self.memory.next_steps.insert(stored.target.clone(), due);
-        } else {
+        } else if stored.cause != CeilingCause::Deployment {
             let end = now.saturating_add(policy.hold_down.saturating_mul(PROBATION_FACTOR));
             self.memory.probations.insert(stored.target.clone(), (end, stored.relapses));
         }

@@ -4,9 +4,9 @@
 //! through a rolling upgrade. Pure functions.
 
 use api::{catalog::Text, failover_policy::InstanceCount};
-use state::failovers::{ReturningLookups, ServiceFailover, StoredCeiling};
+use state::failovers::{ReturnPhase, ReturningLookups, ServiceFailover, StoredCeiling};
 
-use super::decision::Candidate;
+use super::{candidate::Candidate, scope::scope_of};
 
 /// Returns the stored ceiling of the target `name`; `None` if it has none. A record from before 0.4 counts
 /// instances instead of weights, so the mean weight in `count` converts it.
@@ -25,14 +25,13 @@ pub(super) fn stored_ceiling(
         target: name.clone(),
         percent: returning.map_or(0, |returning| returning.percent.min(99)),
         normal: (f64::from(*instances) * mean_weight(count)).round() as u64,
-        is_rising: returning.is_some(),
-        may_return: record.may_return,
+        phase: ReturnPhase::from_flags(returning.is_some(), record.may_return),
         ..StoredCeiling::default()
     })
 }
 
 /// Returns the record with these ceilings, in both forms; `None` if there are no ceilings. `shares`
-/// has each candidate's part of the lookups, in the same order as `candidates`.
+/// has each candidate's part of the lookups, in the same order as `candidates`. These are the targets of the whole service.
 pub(super) fn with_ceilings(
     ceilings: Vec<StoredCeiling>,
     candidates: &[Candidate],
@@ -40,7 +39,9 @@ pub(super) fn with_ceilings(
 ) -> Option<ServiceFailover> {
     // The old form only lists targets that lookups have left entirely or are returning to. Versions before
     // 0.4 calculate the shares of a partial failure by themselves.
-    let left = Vec::from_iter(ceilings.iter().filter(|it| it.percent == 0 || it.is_rising));
+    let is_rising = |stored: &StoredCeiling| stored.phase == ReturnPhase::Rising;
+    let of_service = ceilings.iter().filter(|stored| scope_of(&stored.target).is_empty());
+    let left = Vec::from_iter(of_service.filter(|it| it.percent == 0 || is_rising(it)));
     let has_left = |candidate: &Candidate| left.iter().any(|it| it.target == candidate.name);
     let answering =
         candidates.iter().zip(shares).find(|(it, share)| **share > 0.0 && !has_left(it));
@@ -49,13 +50,13 @@ pub(super) fn with_ceilings(
         let mean = candidate.map_or(1.0, |it| mean_weight(it.status.count));
         (stored.target.clone(), (stored.normal as f64 / mean).round() as u32)
     };
-    let returning = left.iter().find(|it| it.is_rising);
+    let returning = left.iter().find(|it| is_rising(it));
     let record = ServiceFailover {
         target: answering.map_or(&candidates[0], |(candidate, _)| candidate).name.clone(),
         returning: returning
             .map(|it| ReturningLookups { target: it.target.clone(), percent: it.percent }),
         left: left.iter().map(instances).collect(),
-        may_return: ceilings.iter().all(|it| it.may_return),
+        may_return: ceilings.iter().all(|it| it.phase != ReturnPhase::Waiting),
         ..ServiceFailover::default()
     };
     (!ceilings.is_empty()).then_some(ServiceFailover { ceilings, ..record })
@@ -80,8 +81,7 @@ mod tests {
             target: name.clone(),
             percent: 30,
             normal: 50,
-            is_rising: true,
-            may_return: true,
+            phase: ReturnPhase::Rising,
             ..StoredCeiling::default()
         };
         let record = with_ceilings(vec![stored.clone()], &candidates, &[0.3, 0.7]).unwrap();

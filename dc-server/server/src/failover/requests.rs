@@ -1,7 +1,7 @@
 //! Requests about failover. This file has those about lookups; the others are next to their decisions:
 //! `explain`, `drain::requests`, `readiness::requests`, `signals::requests` and `usage::requests`.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     acl::{Authorizer, Resource},
@@ -9,18 +9,21 @@ use api::{
     config_entry::SERVICE_RESOLVER,
     rpc::{Answer, RpcError, RpcRequest},
 };
+use host::blocking::in_place;
 use parking_lot::Mutex;
-use state::{LogCommand, WriteOp, failovers::ServiceFailover, watch::WatchTopic};
+use state::{
+    catalog::FoldedKey,
+    failovers::ServiceFailover,
+    sizes::{LookupScope, TargetSize},
+    watch::WatchTopic,
+};
 use tokio::time::Instant;
 
 use super::{
-    Failover, decision::candidates, plan::plan_subject, progress::permit_return,
-    readiness::ReadinessReport, subject::FailoverSubject,
+    Failover, candidate::Targets, plan::plan_subject, progress::permit_return,
+    readiness::ReadinessReport, scope, size, task::RecordChanges, view::FederationView,
 };
 use crate::{context::Context, federation::mirror::Mirrors, mesh::traffic::TrafficTable};
-
-/// Maximum number of services whose return is permitted in one Raft command.
-const RETURNS_BATCH_LEN: usize = 256;
 
 pub struct FailoverRequests {
     pub(crate) context: Arc<Context>,
@@ -80,26 +83,51 @@ impl FailoverRequests {
         let wanted = fold(service);
         let has_ended_moves = self.end_error_moves(&wanted).await?;
         let view = self.failover.view();
-        let mut services = Vec::new();
-        for (name, known) in view.rules().failovers().all() {
-            if (wanted.is_empty() || wanted == *name)
-                && let Some((plan, _)) = plan_subject(&view, &FailoverSubject::service(name))?
-            {
-                let targets = candidates(&view, &plan, Some(known))?;
-                let ceilings: Vec<_> = targets.iter().filter_map(permit_return).collect();
-                let record = if ceilings.is_empty() && !known.ignores_checks {
-                    ServiceFailover::default()
-                } else {
-                    ServiceFailover { ceilings, may_return: true, ..known.clone() }
-                };
-                services.push((name.clone(), record));
+        let state = view.rules();
+        let with_records = state.failovers().all().map(|(name, _)| name);
+        let names =
+            BTreeSet::from_iter(with_records.chain(state.sizes().all().map(|(name, _)| name)));
+
+        let mut changes = RecordChanges::default();
+        in_place(|| {
+            for name in names.into_iter().filter(|name| wanted.is_empty() || wanted == **name) {
+                permit(&view, name, &mut changes);
+            }
+        });
+        changes.write(&self.context.raft).await?;
+        let has_changed =
+            has_ended_moves || !changes.failovers.is_empty() || !changes.sizes.is_empty();
+        Ok(Answer::plain(if has_changed { "true" } else { "false" }))
+    }
+}
+
+/// Adds the records that a service has after an operator has permitted its return.
+fn permit(view: &FederationView, service: &FoldedKey, changes: &mut RecordChanges) {
+    let known = view.failover(service);
+    let ignores_checks = known.is_some_and(|known| known.ignores_checks);
+    let mut sizes = view.sizes(service).cloned().unwrap_or_default();
+    let mut ceilings = Vec::new();
+    for scope in [LookupScope::default()].into_iter().chain(sizes.scopes.clone()) {
+        // The leader drops a scope that has become invalid.
+        let subject = scope::subject(service, &scope);
+        let Ok(Some((plan, _))) = plan_subject(view, &subject) else { continue };
+        for candidate in Targets::new(view, &plan, &subject).all().unwrap_or_default() {
+            ceilings.extend(permit_return(&candidate));
+            let stored = sizes.targets.iter_mut().find(|(name, _)| *name == candidate.name);
+            if let Some((_, stored)) = stored.filter(|_| candidate.status.reachable) {
+                let failed = if ignores_checks { 0 } else { stored.failed };
+                *stored = TargetSize { failed, ..size::registered(*stored) };
             }
         }
-        for batch in services.chunks(RETURNS_BATCH_LEN) {
-            let op = WriteOp::SetFailovers { services: batch.to_vec() };
-            let written = self.context.raft.write(LogCommand::new(None, &op)).await;
-            written.map_err(|error| RpcError::Failed(error.to_string()))?;
-        }
-        Ok(Answer::plain(if services.is_empty() && !has_ended_moves { "false" } else { "true" }))
+    }
+
+    if view.sizes(service).is_some_and(|stored| *stored != sizes) {
+        changes.sizes.push((service.clone(), sizes));
+    }
+    if let Some(known) = known {
+        let has_ceilings = !ceilings.is_empty();
+        let record =
+            has_ceilings.then(|| ServiceFailover { ceilings, may_return: true, ..known.clone() });
+        changes.failovers.push((service.clone(), record.unwrap_or_default()));
     }
 }

@@ -3,33 +3,27 @@
 //!
 //! A policy offers lookups to targets. Each target accepts the part that its ceiling permits
 //! ([`super::ceiling`]), and the rest is offered to others. Lookups that no target accepts still need an
-//! answer. So ceilings are soft, and give way in this order:
-//!
-//! 1. targets that have lookups get more than their failed instances, their errors or their degraded datacenter permit;
-//! 2. drained targets answer;
-//! 3. targets that wait for the return of their lookups answer;
-//! 4. targets with fewer instances than `min_healthy` answer together.
-//!
-//! Targets that callers cannot connect to only answer if no other target can. The path checks may be wrong.
+//! answer, so the targets that accept any lookups get them too. If there is none, the last resort is a drained target,
+//! then one that waits for its return, then one below `min_healthy`, and then one whose path checks fail.
 //!
 //! Example with `weights` of 90 and 10 for dc1 and dc2, and a drain of dc1 at 50 %: dc1 accepts 0.9 * 0.5 =
 //! 45 %, and dc2 its own 10 % and the other 45 %. If dc2 is lost, nobody accepts 55 %, and dc1 answers
-//! them by rule 2.
+//! them too.
 //!
 //! Invariant: the shares add up to 1 if any target has a reachable healthy instance, and are otherwise 0.
 
 use std::iter::{once, zip};
 
-use api::failover_policy::FailoverPolicy;
+use api::failover_policy::{FailoverMode, FailoverPolicy};
 
-use super::ceiling::{Ceiling, TargetStatus, ceilings};
+use super::ceiling::{Ceiling, Exemption, TargetStatus, ceilings};
 
 /// Smaller differences between shares are rounding errors.
 pub(super) const EPSILON: f64 = 1e-9;
 
-/// How each round of [`divide`] relaxes the ceilings: not at all, then without drains, then also without
-/// degradation and stored ceilings. No limit is ever lower than in the round before.
-const ROUNDS: [fn(Ceiling) -> Ceiling; 3] = [
+/// The ceilings as they are, then without drains, then also without stored ceilings. The first of these that leaves any
+/// target a ceiling applies.
+const LAST_RESORTS: [fn(Ceiling) -> Ceiling; 3] = [
     |ceiling| ceiling,
     |ceiling| Ceiling { drain: 1.0, ..ceiling },
     |ceiling| Ceiling { drain: 1.0, degraded: 1.0, stored: 1.0, ..ceiling },
@@ -44,41 +38,32 @@ pub(super) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f
         let unblocked = targets.iter().map(|target| TargetStatus { is_blocked: false, ..*target });
         return divide(policy, &Vec::from_iter(unblocked));
     }
-    let ceilings = ceilings(policy, targets);
+
+    let own = ceilings(policy, targets);
+    let applies = |relax: &fn(Ceiling) -> Ceiling| own.iter().any(|it| relax(*it).value() > 0.0);
+    let relax = LAST_RESORTS.into_iter().find(applies).unwrap_or(LAST_RESORTS[0]);
+    let accepts = Vec::from_iter(own.iter().map(|ceiling| relax(*ceiling).value()));
     let mut division = Division { shares: vec![0.0; targets.len()], rest: 1.0 };
-    // The ceiling of each target in the previous round.
-    let mut offered = vec![0.0; targets.len()];
-    let healthy = |target: &TargetStatus| {
-        if target.reachable && !target.is_blocked {
-            target.count.healthy_weight as f64
-        } else {
-            0.0
-        }
+    let is_overruled = targets.iter().any(|it| it.exemption == Exemption::MissingInstances);
+    division.add(&match policy.mode {
+        FailoverMode::ByCapacity if is_overruled => in_order(targets, &accepts),
+        FailoverMode::InOrder | FailoverMode::Weights(_) => in_order(targets, &accepts),
+        FailoverMode::Spill => spill(&accepts),
+        FailoverMode::ByCapacity => by_capacity(targets, &accepts),
+    });
+
+    // The rest goes to the targets that accept lookups, or else to all. In both groups, drained targets come last.
+    let healthy = |at: usize| {
+        let TargetStatus { reachable, is_blocked, count, .. } = targets[at];
+        f64::from(reachable && !is_blocked) * count.healthy_weight as f64
     };
-    for round in ROUNDS {
-        let ceilings = Vec::from_iter(ceilings.iter().copied().map(round));
-        // The rest was declined in the last round, so only the increase of a ceiling counts. A ceiling that
-        // rises from 0.5 to 0.75 accepts 0.25 / (1 - 0.5), or half, of what it is offered now.
-        let increases = zip(&ceilings, &offered).map(|(ceiling, before)| ceiling.value() - before);
-        let accepts = zip(increases.clone(), &offered)
-            .map(|(increase, before)| increase / (1.0 - before).max(EPSILON));
-        division.add(&match policy {
-            FailoverPolicy { by_capacity: true, .. } => {
-                by_capacity(targets, &Vec::from_iter(accepts))
-            }
-            FailoverPolicy { spill: true, .. } => spill(increases, division.rest),
-            _ => in_order(targets, &Vec::from_iter(accepts)),
-        });
-        division.spread(zip(targets, &ceilings).map(|(target, ceiling)| {
-            healthy(target) * f64::from(ceiling.value() > 0.0 && ceiling.drain == 1.0)
-        }));
-        if division.rest <= EPSILON {
-            break;
-        }
-        offered = ceilings.iter().map(Ceiling::value).collect();
-    }
-    division.spread(zip(targets, &ceilings).map(|(it, ceiling)| healthy(it) * ceiling.drain));
-    division.spread(targets.iter().map(healthy));
+    let accepting = |at: usize| healthy(at) * f64::from(accepts[at] > 0.0);
+    let all = 0..targets.len();
+    division.spread(all.clone().map(|at| accepting(at) * f64::from(own[at].drain == 1.0)));
+    division.spread(all.clone().map(accepting));
+    division.spread(all.clone().map(|at| healthy(at) * own[at].drain));
+    division.spread(all.map(healthy));
+
     let expected = f64::from(targets.iter().any(TargetStatus::is_usable));
     let sum: f64 = division.shares.iter().sum();
     assert!((sum - expected).abs() < 1e-6, "the shares of {targets:?} add up to {sum}");
@@ -109,7 +94,7 @@ pub(super) fn percent(share: f64) -> u8 {
     }
 }
 
-/// Returns the part of an offer that each target takes. Each target is offered its part of the `weights`;
+/// Returns the part of the lookups that each target takes. Each target is offered its part of the `weights`;
 /// without weights, the first is offered everything. `accepts` is the fraction that each one takes, and what
 /// it declines goes to the others in order of preference.
 fn in_order(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
@@ -129,30 +114,30 @@ fn in_order(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
     shares
 }
 
-/// Returns the part of the `offer` that each target takes when each in turn fills what is still missing.
-/// Here, a ceiling is a part of all lookups: for an offer of 1, ceilings of 0.6 and 1 give 0.6 and 0.4.
-fn spill(ceilings: impl Iterator<Item = f64>, offer: f64) -> Vec<f64> {
-    let mut missing = offer;
-    let fill = |ceiling: f64| {
+/// Returns the part of the lookups that each target takes when each in turn fills what is still missing. Ceilings of
+/// 0.6 and 1 give 0.6 and 0.4.
+fn spill(ceilings: &[f64]) -> Vec<f64> {
+    let mut missing = 1.0;
+    let fill = |ceiling: &f64| {
         let taken = ceiling.min(missing);
         missing -= taken;
-        taken / offer.max(EPSILON)
+        taken
     };
-    ceilings.map(fill).collect()
+    ceilings.iter().map(fill).collect()
 }
 
-/// Returns the part of an offer that each target takes with `by_capacity`. The first target takes the
+/// Returns the part of the lookups that each target takes with `by_capacity`. The first target takes the
 /// fraction `accepts[0]`. The others divide the remainder by their usable capacity, but none gets a larger
 /// part of the remainder than it accepts.
 ///
 /// Example: the first target accepts 0.75, and two intact others have capacities of 30 and 20. They divide
 /// the remaining 0.25 into 0.15 and 0.1.
 fn by_capacity(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
-    let usable = |at: usize| targets[at].normal as f64 * accepts[at];
+    let usable = |at: usize| targets[at].capacity() as f64 * accepts[at];
     let mut others = Vec::from_iter((1..targets.len()).filter(|at| usable(*at) > 0.0));
     // The largest targets reach their ceilings first. Handling them first leaves their excess to the smaller
     // ones.
-    others.sort_by_key(|at| std::cmp::Reverse(targets[*at].normal));
+    others.sort_by_key(|at| std::cmp::Reverse(targets[*at].capacity()));
     let mut capacity: f64 = others.iter().copied().map(usable).sum();
     let mut shares = vec![0.0; targets.len()];
     shares[0] = accepts[0];

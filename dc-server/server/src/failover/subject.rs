@@ -3,9 +3,7 @@
 use std::{borrow::Cow, fmt, time::Duration};
 
 use api::{
-    catalog::{
-        AnswerFormat, CatalogLookup, LookupSubject, Selection, StrMap, TargetSelection, Text, fold,
-    },
+    catalog::{AnswerFormat, CatalogLookup, LookupSubject, Selection, TargetSelection, Text, fold},
     config_entry::SERVICE_RESOLVER,
     gateway_mode::GatewayMode,
     prepared_query::QuerySpec,
@@ -14,7 +12,7 @@ use api::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use state::{ReplicatedState, watch::WatchTopic};
+use state::{ReplicatedState, sizes::InstanceFilter, watch::WatchTopic};
 use topology::{Datacenter, msgpack};
 use uuid::Uuid;
 
@@ -53,15 +51,6 @@ pub struct ServiceSubject {
     /// it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub passing: bool,
-}
-
-/// The conditions by which a caller selects instances. An instance must meet all of them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(default)]
-pub struct InstanceFilter {
-    pub tags: Vec<Text>,
-    pub node_meta: StrMap,
-    pub expression: Text,
 }
 
 impl FailoverSubject {

@@ -115,6 +115,10 @@ pub struct UsageReport {
     /// new leaf certificate would.
     #[serde(default)]
     pub intermediate_life_ms: Option<u64>,
+    /// The datacenter's own targets whose return needs the permission of an operator. Only the leader
+    /// reports them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub waiting: Vec<Text>,
 }
 
 /// The content of `usage.json`. The last element of each entry is the number of seconds until it expires.
@@ -327,6 +331,7 @@ impl UsageReport {
             self.traffic = other.traffic;
         }
         self.errors.extend(other.errors);
+        self.waiting.extend(other.waiting);
         self.paths = self.paths.or(other.paths);
         for (dc, age) in other.answered_ms {
             let known = self.answered_ms.entry(dc).or_insert(age);

@@ -16,13 +16,15 @@ use api::{
 };
 use state::{
     caller_limits::{CallerLimit, CallerLimitTable},
+    catalog::FoldedKey,
     failovers::{FailoverTable, ServiceFailover},
+    sizes::{ServiceSizes, TargetSize},
     view::CurrentState,
 };
 use topology::{Datacenter, drain::DatacenterDrain};
 use wan_federation::DatacenterHealth;
 
-use super::{history::HealthHistory, usage::is_internal_service};
+use super::{counts::InstanceCounts, plan::FailoverTarget, size, usage::is_internal_service};
 use crate::query;
 
 #[derive(Debug, Clone)]
@@ -45,7 +47,7 @@ pub struct FederationView {
 /// What a server knows beside its state and its mirrors.
 #[derive(Debug, Clone, Default)]
 pub struct Observations {
-    pub history: HealthHistory,
+    pub counts: InstanceCounts,
     /// The drains that other datacenters report. Decisions follow them before they are stored, because
     /// servers without a leader or with full disks cannot store them.
     pub drains: Arc<BTreeMap<Datacenter, DatacenterDrain>>,
@@ -148,8 +150,42 @@ impl FederationView {
         &self.rules
     }
 
-    pub fn history(&self) -> &HealthHistory {
-        &self.observations.history
+    pub fn counts(&self) -> &InstanceCounts {
+        &self.observations.counts
+    }
+
+    /// Returns what this server's leader has stored about the sizes of a service's targets.
+    pub fn sizes(&self, service: &Text) -> Option<&ServiceSizes> {
+        self.rules.sizes().get(&fold(service))
+    }
+
+    /// Returns how many of a service's unhealthy instances in `dc` have passed before, and are not replaced: by the stored
+    /// size, or else by what this server has seen.
+    pub fn failed_instances(&self, dc: &Datacenter, service: &FoldedKey) -> Result<u64, RpcError> {
+        let whole = FailoverTarget::local(service.clone());
+        let stored = self.sizes(service).and_then(|sizes| sizes.get(&whole.name(dc)));
+        let seen = || self.counts().get(dc, service).map(|it| size::first(it.count, it.failed));
+        let Some(before) = stored.or_else(seen) else { return Ok(0) };
+        let lookup = whole.count_lookup(None);
+        Ok(self.follow(before, dc, &lookup, self.count(dc, &lookup)?)?.failed)
+    }
+
+    /// Returns the present size of the instances in `dc` that match a lookup. `count` is their present count.
+    pub fn follow(
+        &self,
+        before: TargetSize,
+        dc: &Datacenter,
+        lookup: &CatalogLookup,
+        count: InstanceCount,
+    ) -> Result<TargetSize, RpcError> {
+        // Without a mirror, nothing is known to have changed.
+        let Some(state) = self.state(dc) else { return Ok(before) };
+        let new = if count.newest > before.newest {
+            query::count_since(state, dc, lookup, before.newest + 1)?
+        } else {
+            InstanceCount::default()
+        };
+        Ok(size::follow(before, count, new))
     }
 
     /// Returns the latest drain of a datacenter, whether it is stored here or only reported by
@@ -165,7 +201,7 @@ impl FederationView {
     }
 
     pub fn failover(&self, service: &Text) -> Option<&ServiceFailover> {
-        self.failovers.get(&fold(service)).map(|stored| &stored.failover)
+        self.failovers.get(&fold(service))
     }
 
     /// Returns the limits that failed path checks and errors put on the instances of a service in a
@@ -196,10 +232,10 @@ impl FederationView {
         lookup: &CatalogLookup,
     ) -> Result<InstanceCount, RpcError> {
         let Some(state) = self.state(dc) else { return Ok(InstanceCount::default()) };
-        // Visiting the instances would be most of the cost of a decision, and the history has counted them.
+        // Visiting the instances would be most of the cost of a decision.
         if let LookupSubject::Health { service, .. } = &lookup.subject
             && lookup.selection == Selection::default()
-            && let Some(count) = self.history().current_count(dc, state, &fold(service))
+            && let Some(count) = self.counts().current(dc, state, &fold(service))
         {
             return Ok(count);
         }

@@ -162,6 +162,16 @@ pub fn count(
     home: &Datacenter,
     lookup: &CatalogLookup,
 ) -> Result<InstanceCount, RpcError> {
+    count_since(state, home, lookup, 0)
+}
+
+/// Counts the matching instances whose create index is at least `index`.
+pub fn count_since(
+    state: &ReplicatedState,
+    home: &Datacenter,
+    lookup: &CatalogLookup,
+    index: u64,
+) -> Result<InstanceCount, RpcError> {
     let (LookupSubject::Health { service, .. } | LookupSubject::Service(service)) = &lookup.subject
     else {
         return Ok(InstanceCount::default());
@@ -171,6 +181,12 @@ pub fn count(
     // Count unhealthy instances too.
     let mut count = InstanceCount::default();
     for (found, behind) in selector.instances(state.catalog(), service) {
+        let created = found.1.service().create_index;
+        if created < index {
+            continue;
+        }
+        count.newest = count.newest.max(created);
+
         let weights = found.1.service().value.weights;
         let passes = is_passing(&found) && behind == CheckStatus::Passing;
         let is_healthy = match lookup.selection.worst_status {

@@ -83,6 +83,7 @@ pub(super) fn summaries(content: &FrameContent) -> Vec<RecordSummary> {
         FrameContent::Maintenance(content) => summarize("Autopilot", &[content]),
         FrameContent::StagedPart(part) => summarize("StagedSnapshot", &[part]),
         FrameContent::Failovers(rows) => summarize("Failover", rows),
+        FrameContent::Sizes(rows) => summarize("ServiceSize", rows),
         FrameContent::CallerLimits(rows) => summarize("CallerLimit", rows),
         FrameContent::Drains(rows) => summarize("Drain", rows),
         FrameContent::MeshCa(record) => summarize("ConnectCA", &[record]),
@@ -112,8 +113,7 @@ pub(super) fn values(
             values.map(|mut value| ("Register", value["Node"].take())).collect()
         }
         FrameContent::Services(rows) => {
-            let service = |_: &Text, row| TxnCatalogResult::Service(row);
-            on_nodes("Service", rows, service, queries)?
+            on_nodes("Service", rows, |_, row| TxnCatalogResult::Service(row), queries)?
         }
         FrameContent::Checks(rows) => {
             let check = |node: &Text, check| TxnCatalogResult::Check {
@@ -155,6 +155,7 @@ pub(super) fn values(
         | FrameContent::Requests(_)
         | FrameContent::StagedPart(_)
         | FrameContent::Failovers(_)
+        | FrameContent::Sizes(_)
         | FrameContent::CallerLimits(_)
         | FrameContent::Drains(_)
         | FrameContent::Import(_)

@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use api::{
     failover_policy::{
-        DatacenterPreference, ErrorResponse, FailoverPolicy, HOLD_DOWN, MinHealthy, Percentage,
-        ReturnMode,
+        DatacenterPreference, ErrorResponse, FailoverMode, FailoverPolicy, HOLD_DOWN, MinHealthy,
+        Percentage, ReturnMode, SCALE_IN_DELAY,
     },
     go_json,
     rpc::{
@@ -56,6 +56,7 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("failover.return", Text),
     used("failover.return_healthy", Text),
     used("failover.return_over", Time),
+    used("failover.scale_in_delay", Time).default_time(SCALE_IN_DELAY),
     used("failover.weights", Raw),
     used("failover.max_failing", Text),
     used("failover.on_errors", Text),
@@ -206,22 +207,28 @@ impl ConfigBuilder<'_> {
         let policy = FailoverPolicy {
             min_healthy: self.min_healthy(),
             to: self.preference(),
-            spill: self.bool("failover.spill"),
-            by_capacity: self.bool("failover.by_capacity"),
+            mode: self.failover_mode(),
             hold_down: self.duration("failover.hold_down"),
             returns: self.one_of("failover.return", ReturnMode::ALL, ReturnMode::as_str),
             return_healthy: self.percentage("failover.return_healthy").unwrap_or_default(),
             return_over: self
                 .value("failover.return_over")
                 .map(|_| self.duration("failover.return_over")),
-            weights: self.weights(),
+            scale_in_delay: self.duration("failover.scale_in_delay"),
+            normal_sizes: BTreeMap::new(),
             on_errors: self.one_of("failover.on_errors", ErrorResponse::ALL, ErrorResponse::as_str),
             max_failing: self.percentage("failover.max_failing"),
         };
-        if let Some(conflict) = policy.conflict() {
-            self.add_rule_violation(conflict);
-        }
         self.has_settings("failover.").then_some(policy)
+    }
+
+    fn failover_mode(&mut self) -> FailoverMode {
+        let spill = self.bool("failover.spill");
+        let by_capacity = self.bool("failover.by_capacity");
+        FailoverMode::from_settings(spill, by_capacity, self.weights()).unwrap_or_else(|conflict| {
+            self.add_rule_violation(conflict);
+            FailoverMode::default()
+        })
     }
 
     fn percentage(&mut self, path: &str) -> Option<Percentage> {

@@ -53,7 +53,7 @@ fn mirrors_are_enabled_by_default_and_kv_prefixes_deduplicated() {
 #[test]
 fn failover_policy_is_parsed_and_validated() {
     use api::failover_policy::{
-        DatacenterPreference, FailoverPolicy, MinHealthy, Percentage, ReturnMode,
+        DatacenterPreference, FailoverMode, FailoverPolicy, MinHealthy, Percentage, ReturnMode,
     };
     let policy = |body: &str| agent(&["-dev"], &format!("failover {{ {body} }}")).failover;
     assert_eq!(agent(&["-dev"], "").failover, None);
@@ -66,20 +66,23 @@ fn failover_policy_is_parsed_and_validated() {
     let expected = FailoverPolicy {
         min_healthy: MinHealthy::Percent(50),
         to: DatacenterPreference::These(dcs),
-        spill: true,
+        mode: FailoverMode::Spill,
         hold_down: Duration::from_secs(5),
         ..FailoverPolicy::default()
     };
     assert_eq!(whole, Some(expected));
     let returns = policy(
-        "return = \"manual\" return_healthy = \"50%\" return_over = \"5m\" max_failing = \"30%\" weights { dc1 = 9 dc2 = 1 }",
+        "return = \"manual\" return_healthy = \"50%\" return_over = \"5m\" max_failing = \"30%\" scale_in_delay = \"1m\" weights { dc1 = 9 dc2 = 1 }",
     );
     let expected = FailoverPolicy {
         returns: ReturnMode::Manual,
         return_healthy: Percentage(50),
         return_over: Some(Duration::from_secs(300)),
         max_failing: Some(Percentage(30)),
-        weights: [("dc1".parse().unwrap(), 9), ("dc2".parse().unwrap(), 1)].into(),
+        mode: FailoverMode::Weights(
+            [("dc1".parse().unwrap(), 9), ("dc2".parse().unwrap(), 1)].into(),
+        ),
+        scale_in_delay: Duration::from_secs(60),
         ..FailoverPolicy::default()
     };
     assert_eq!(returns, Some(expected));

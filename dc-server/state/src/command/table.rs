@@ -49,6 +49,7 @@ use crate::{
     },
     restore::RestoreScope,
     sessions::Session,
+    sizes::ServiceSizes,
     txn,
 };
 
@@ -363,6 +364,16 @@ commands! {
             services: Vec<(FoldedKey, ServiceFailover)>,
         } => {
             state.failovers.update(index, services, touched);
+            Nothing
+        },
+
+        /// Updates the observed sizes of services. Servers of earlier versions skip it, and observe the sizes by themselves.
+        45 | OPTIONAL => SetSizes {
+            /// By service, in lower case. At most one per service.
+            #[serde(rename = "s")]
+            services: Vec<(FoldedKey, ServiceSizes)>,
+        } => {
+            state.sizes.update(index, services, touched);
             Nothing
         },
 

@@ -31,13 +31,15 @@ use crate::{
     catalog::{FoldedKey, NodeRow, OrphanRecord, RecordRow, ServiceGroupRow},
     coordinates::StoredCoordinate,
     drains::StoredDrain,
-    failovers::StoredFailover,
+    failovers::ServiceFailover,
     import::ImportState,
     kv::{KeyRow, KvKey, TombstoneRow},
     mesh_ca::MeshCaRecord,
     prepared_queries::QueryRow,
     record_table::{RecordDefinition, RecordTable, StoredRecord},
+    service_table::ServiceRow,
     sessions::Session,
+    sizes::ServiceSizes,
 };
 
 /// Typical size of a node, a service or a check.
@@ -207,7 +209,7 @@ sections! {
     }
 
     /// Optional, like the command.
-    18 | OPTIONAL => Failovers(rows: Vec<(FoldedKey, StoredFailover)>) {
+    18 | OPTIONAL => Failovers(rows: Vec<(FoldedKey, ServiceRow<ServiceFailover>)>) {
         write: next_rows(state.failovers.after(after), |_| FAILOVER_LEN_TYPICAL),
         read: rows.into_iter().for_each(|row| snapshot.state.failovers.restore(row)),
     }
@@ -222,6 +224,12 @@ sections! {
     22 | OPTIONAL => CallerLimits(rows: Vec<(LimitKey, CallerLimit)>) {
         write: next_rows(state.caller_limits.after(after), |_| RECORD_LEN_TYPICAL),
         read: rows.into_iter().for_each(|row| snapshot.state.caller_limits.restore(row)),
+    }
+
+    /// Optional, like the command.
+    23 | OPTIONAL => Sizes(rows: Vec<(FoldedKey, ServiceRow<ServiceSizes>)>) {
+        write: next_rows(state.sizes.after(after), |(_, row)| FAILOVER_LEN_TYPICAL * row.record.targets.len()),
+        read: rows.into_iter().for_each(|row| snapshot.state.sizes.restore(row)),
     }
 
     /// With the keys of the authority.

@@ -52,6 +52,8 @@ const FAILOVER: ObjectSchema = &[
     ("ReturnOver", KeptDuration),
     ("Weights", Opaque),
     ("OnErrors", Text),
+    ("NormalSize", Opaque),
+    ("ScaleInDelay", KeptDuration),
 ];
 
 const TARGET: ObjectSchema = &[

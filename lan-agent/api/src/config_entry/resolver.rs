@@ -9,7 +9,8 @@ use topology::Datacenter;
 use crate::{
     catalog::Text,
     failover_policy::{
-        ErrorResponse, FailoverPolicy, HOLD_DOWN, MinHealthy, Percentage, ReturnMode,
+        ErrorResponse, FailoverMode, FailoverPolicy, HOLD_DOWN, MinHealthy, Percentage, ReturnMode,
+        SCALE_IN_DELAY,
     },
     json_record::{FieldError, FromJson, JsonField, RecordFields, RecordFormat},
 };
@@ -62,6 +63,11 @@ impl ServiceResolver {
         subset
             .and_then(|subset| self.failover.get(subset))
             .or_else(|| self.failover.get(ANY_SUBSET))
+    }
+
+    /// Returns whether a subset has a failover section of its own.
+    pub fn has_own_failover(&self, subset: &str) -> bool {
+        self.failover.contains_key(subset)
     }
 
     /// Returns the services that lookups are sent to instead, as far as the entry names them.
@@ -128,26 +134,32 @@ impl FromJson<'_> for ResolverFailover {
 impl FromJson<'_> for FailoverPolicy {
     fn from_json(value: JsonField<'_>) -> Result<Self, FieldError> {
         let mut fields = RecordFields::from_json(value)?;
-        let weights: BTreeMap<Text, u64> = fields.get("weights")?;
-        let weight = |(name, weight): (Text, u64)| {
-            let dc = Datacenter::new(&name).map_err(FieldError::new)?;
-            Ok((dc, u32::try_from(weight).unwrap_or(u32::MAX)))
-        };
-        let weights = weights.into_iter().map(weight).collect::<Result<_, FieldError>>();
-        let policy = Self {
+        let weights = by_datacenter(fields.get("weights")?).map_err(|it| it.in_field("Weights"))?;
+        let sizes =
+            by_datacenter(fields.get("normalsize")?).map_err(|it| it.in_field("NormalSize"))?;
+        let mode =
+            FailoverMode::from_settings(fields.get("spill")?, fields.get("bycapacity")?, weights);
+        Ok(Self {
             min_healthy: fields.get("minhealthy")?,
-            spill: fields.get("spill")?,
-            by_capacity: fields.get("bycapacity")?,
             hold_down: fields.get::<Option<_>>("holddown")?.unwrap_or(HOLD_DOWN),
             returns: fields.get("return")?,
             return_healthy: fields.get::<Option<_>>("returnhealthy")?.unwrap_or_default(),
             return_over: fields.get("returnover")?,
             on_errors: fields.get("onerrors")?,
-            weights: weights.map_err(|error| error.in_field("Weights"))?,
+            scale_in_delay: fields.get::<Option<_>>("scaleindelay")?.unwrap_or(SCALE_IN_DELAY),
+            normal_sizes: sizes,
+            mode: mode.map_err(FieldError::new)?,
             ..Self::default()
-        };
-        policy.conflict().map_or(Ok(policy), |conflict| Err(FieldError::new(conflict)))
+        })
     }
+}
+
+fn by_datacenter(numbers: BTreeMap<Text, u64>) -> Result<BTreeMap<Datacenter, u32>, FieldError> {
+    let entry = |(name, number): (Text, u64)| {
+        let dc = Datacenter::new(&name).map_err(FieldError::new)?;
+        Ok((dc, u32::try_from(number).unwrap_or(u32::MAX)))
+    };
+    numbers.into_iter().map(entry).collect()
 }
 
 impl FromJson<'_> for ReturnMode {

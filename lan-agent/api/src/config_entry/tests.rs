@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::{ConfigEntryDefinition, ResolverFailover, ResolverTarget};
 use crate::{
-    failover_policy::{FailoverPolicy, MinHealthy, Percentage, ReturnMode},
+    failover_policy::{FailoverMode, FailoverPolicy, MinHealthy, Percentage, ReturnMode},
     rpc::RpcError,
 };
 
@@ -110,7 +110,7 @@ fn a_resolver_is_parsed() {
             returns: ReturnMode::Manual,
             return_healthy: Percentage(50),
             return_over: Some(Duration::from_secs(300)),
-            weights: [("dc2".parse().unwrap(), 1)].into(),
+            mode: FailoverMode::Weights([("dc2".parse().unwrap(), 1)].into()),
             ..FailoverPolicy::default()
         },
     };

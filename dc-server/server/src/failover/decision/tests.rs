@@ -2,9 +2,15 @@
 
 use std::sync::Arc;
 
-use api::{catalog::TargetSelection, failover_policy::FailoverPolicy};
+use api::{
+    catalog::TargetSelection,
+    failover_policy::{FailoverMode, FailoverPolicy, MinHealthy},
+    gateway_mode::GatewayMode,
+};
 use proptest::prelude::*;
 use serde_json::json;
+use topology::Datacenter;
+use wan_federation::{DatacenterHealth, health::Degradation};
 
 use super::*;
 use crate::failover::{
@@ -131,6 +137,51 @@ fn callers_that_need_a_gateway_skip_datacenters_without_one() {
     );
 }
 
+#[test]
+fn a_tag_follows_its_own_instances_but_a_number_counts_the_whole_service() {
+    let mut federation = TestFederation::new(2);
+    for dc in [1, 2] {
+        federation.register(dc, "db", "primary", 1, 0);
+        federation.register(dc, "db", "replica", 2, 0);
+    }
+    federation.register(1, "db", "replica", 1, 1);
+    let mut with = |minimum| {
+        federation.policy.as_mut().unwrap().min_healthy = minimum;
+        answer(&federation.views()[0], &tagged("db", "primary")).0
+    };
+    let minimums = [MinHealthy::Percent(100), MinHealthy::Instances(2), MinHealthy::Instances(3)];
+    assert_eq!(minimums.map(&mut with), ["1 in dc1", "1 in dc1", "1 in dc2"]);
+}
+
+#[test]
+fn all_spellings_of_a_tag_share_their_records() {
+    let view = federation("web", &[0, 1]).views().remove(0);
+    let name = |tag| decide(&view, &tagged("web", tag)).unwrap().unwrap().candidates.remove(0).name;
+    assert_eq!(name("A"), name("a"));
+    assert_ne!(name("b"), name("a"));
+}
+
+#[test]
+fn a_declared_size_replaces_the_observed_one() {
+    let mut federation = federation("web", &[4, 5]);
+    let mut with = |sizes| {
+        let failover = json!({ "Datacenters": ["dc2"], "MinHealthy": "50%", "NormalSize": sizes });
+        federation.resolver("web", &json!({ "*": failover }));
+        answer(&federation.views()[0], &web())
+    };
+    assert_eq!(with(json!({})), ("4 in dc1".into(), Reason::Requested));
+    assert_eq!(with(json!({ "dc1": 10 })), ("4 in dc1".into(), Reason::WouldOverload));
+    assert_eq!(with(json!({ "dc1": 10, "dc2": 0 })), ("5 in dc2".into(), Reason::TooFewHealthy));
+}
+
+fn any_mode() -> impl Strategy<Value = FailoverMode> {
+    proptest::sample::select(vec![
+        FailoverMode::InOrder,
+        FailoverMode::Spill,
+        FailoverMode::ByCapacity,
+    ])
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
@@ -138,10 +189,10 @@ proptest! {
     fn a_tag_is_answered_while_a_reachable_instance_with_it_is_healthy(
         counts in proptest::collection::vec(proptest::array::uniform3(0..3_usize), 2..5),
         (lost, drained) in (2..6_usize, 1..6_usize),
-        (spill, by_capacity) in any::<(bool, bool)>(),
+        mode in any_mode(),
     ) {
         let mut federation = TestFederation::new(counts.len());
-        federation.policy = Some(FailoverPolicy { spill, by_capacity, ..FailoverPolicy::default() });
+        federation.policy = Some(FailoverPolicy { mode, ..FailoverPolicy::default() });
         for (dc, [others, passing, critical]) in (1..).zip(&counts) {
             federation.register(dc, "web", "other", *others, 0);
             federation.register(dc, "web", "wanted", *passing, *critical);
@@ -160,10 +211,10 @@ proptest! {
     fn the_servers_stay_whatever_happens(
         counts in proptest::collection::vec(proptest::array::uniform2(0..3_usize), 2..5),
         (lost, drained) in (2..6_usize, 1..6_usize),
-        (spill, by_capacity, has_resolver) in any::<(bool, bool, bool)>(),
+        (mode, has_resolver) in (any_mode(), any::<bool>()),
     ) {
         let mut federation = TestFederation::new(counts.len());
-        federation.policy = Some(FailoverPolicy { spill, by_capacity, ..FailoverPolicy::default() });
+        federation.policy = Some(FailoverPolicy { mode, ..FailoverPolicy::default() });
         for (dc, [passing, critical]) in (1..).zip(&counts) {
             federation.register(dc, "consul", "a", *passing, *critical);
         }

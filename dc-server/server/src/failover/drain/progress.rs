@@ -4,9 +4,9 @@
 //! Its share is the percentage that should have moved. A practice is a drain that rehearses a loss.
 //!
 //! A step is only taken while the instances that receive the lookups still pass and no other datacenter is
-//! lost. Otherwise a drain pauses until a person resumes it, and a practice ends at once. If most receivers
-//! of a service fail, its lookups use the drained datacenter again, provided that it has a healthy instance
-//! there. A drain also pauses for as long as a rule would refuse it.
+//! lost. Otherwise a drain pauses until a person resumes it, and a practice ends at once. If the receivers
+//! of a service collapse ([`super::receivers`]), its lookups use the drained datacenter
+//! again. A drain also pauses for as long as a rule would refuse it.
 //!
 //! When a drain expires, its lookups return in steps, but only while the drained datacenter can take them.
 
@@ -56,6 +56,8 @@ pub struct DrainFacts {
     /// Whether the drained datacenter has left the federation. It may only be switched off for a while, so
     /// its drain continues until it expires, and then ends without steps.
     pub is_gone: bool,
+    /// Whether an operator has removed the drained datacenter from the federation, which ends its drain.
+    pub is_removed: bool,
     /// Describes a health check that the practice watches, and that is critical or missing.
     pub failed_check: Option<String>,
     /// The index of the drained datacenter's catalog. The result of a practice stores it, to count the
@@ -70,7 +72,7 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
         return None;
     }
     let has_expired = drain.expires_ms.is_some_and(|end| now_ms >= end);
-    if facts.is_gone && has_expired {
+    if facts.is_removed || (facts.is_gone && has_expired) {
         return Some(DatacenterDrain {
             state: DrainState::Returned,
             share: 0,

@@ -4,10 +4,13 @@
 //! healthy since the last request of an operator, but no more than are registered now. So
 //! deployments and scaling are no failure, and an operator who resumes a drain accepts the present
 //! number. A leader that takes over the steps of a drain starts with the present number, too.
+//!
+//! A shortage is a *collapse* if the callers' own comparison finds that the drain overloads the receivers, and more than
+//! half of their normal size is missing.
 
 use std::collections::{BTreeSet, HashMap};
 
-use answers::forecast::{FailoverReport, Reason};
+use answers::forecast::{Answers, FailoverReport, Reason};
 use api::{catalog::fold, failover_policy::InstanceCount};
 use foldhash::fast::RandomState;
 use state::catalog::FoldedKey;
@@ -19,18 +22,22 @@ use crate::failover::usage::is_internal_service;
 /// receiving instances is healthy.
 const SHORTAGE_PERCENT: usize = 80;
 
-/// A service's lookups use the drained datacenter again if less than this percentage of its
-/// expected receiving instances is healthy, and it has a healthy instance in the drained
-/// datacenter.
-const COLLAPSE_PERCENT: usize = 50;
-
 #[derive(Debug, Default)]
 pub struct ReceiverWatch {
     /// The datacenters that receive the lookups of each service, or have done so.
     receivers: HashMap<FoldedKey, BTreeSet<Datacenter>, RandomState>,
-    /// How many instances of each service and datacenter should be healthy: the highest healthy number since
-    /// the last reset, but no more than are registered.
-    expected: HashMap<(FoldedKey, Datacenter), usize, RandomState>,
+    expected: HashMap<(FoldedKey, Datacenter), Expected, RandomState>,
+    /// The services whose receivers have collapsed according to the last forecast.
+    collapsed: BTreeSet<FoldedKey>,
+}
+
+/// How many instances of a service in a datacenter should be healthy.
+#[derive(Debug, Clone, Copy, Default)]
+struct Expected {
+    /// The highest healthy number since the last reset.
+    highest: usize,
+    /// The same, but no more than are registered.
+    registered: usize,
 }
 
 /// A service whose receiving instances have begun to fail.
@@ -39,8 +46,7 @@ pub struct Shortage {
     /// The name of the service, in lower case.
     pub service: String,
     pub text: String,
-    /// Whether most receiving instances have failed, while the drained datacenter has healthy instances to go
-    /// back to.
+    /// Whether the lookups are better off in the drained datacenter.
     pub is_collapse: bool,
 }
 
@@ -48,7 +54,11 @@ impl ReceiverWatch {
     /// Adds the datacenters that receive the drain's lookups according to `report`, the forecast for the loss
     /// of the drained datacenter. Call it with each new forecast: `update` only watches receivers added here.
     pub fn add_receivers(&mut self, drain: &DatacenterDrain, report: &FailoverReport) {
+        self.collapsed.clear();
         for (service, caller) in report.callers() {
+            if has_collapsed(&caller.answers, &drain.datacenter) {
+                self.collapsed.insert(fold(service));
+            }
             let moved = caller.answers.drained.iter().filter(|it| it.reason == Reason::Drained);
             for group in moved.flat_map(|it| &it.instances) {
                 if drain.selects(service) && !is_internal_service(service) {
@@ -61,7 +71,7 @@ impl ReceiverWatch {
 
     /// Updates the expected numbers with the present `counts`, and returns the services whose
     /// receivers fall short, sorted by name. With 10 expected instances, 7 healthy ones are a
-    /// shortage, and 4 are a collapse if the service has a healthy instance in `drained`.
+    /// shortage.
     pub fn update<'a>(
         &mut self,
         drained: &Datacenter,
@@ -69,26 +79,28 @@ impl ReceiverWatch {
     ) -> Vec<Shortage> {
         let before = std::mem::take(&mut self.expected);
         self.expected.reserve(before.len());
-        let mut sums: HashMap<&FoldedKey, (usize, usize, bool), RandomState> = HashMap::default();
+        let mut sums: HashMap<&FoldedKey, (usize, usize), RandomState> = HashMap::default();
         for (service, dc, count) in counts {
             let key = (service.clone(), dc.clone());
-            let known = before.get(&key).copied().unwrap_or(0);
-            let expected = known.max(count.healthy).min(count.total);
-            self.expected.insert(key, expected);
-            let (healthy_sum, expected_sum, can_return) = sums.entry(service).or_default();
-            if dc == drained {
-                *can_return = count.healthy > 0;
-            } else if self.receivers.get(service).is_some_and(|it| it.contains(dc)) {
+            let known = before.get(&key).copied().unwrap_or_default();
+            let highest = known.highest.max(count.healthy);
+            let registered = known.registered.max(count.healthy).min(count.total);
+            self.expected.insert(key, Expected { highest, registered });
+
+            let (healthy_sum, expected_sum) = sums.entry(service).or_default();
+            if dc != drained && self.receivers.get(service).is_some_and(|it| it.contains(dc)) {
                 *healthy_sum += count.healthy;
-                *expected_sum += expected;
+                // The normal size decides whether deregistered instances are missing.
+                *expected_sum +=
+                    if self.collapsed.contains(service) { highest } else { registered };
             }
         }
-        let shortage = |(service, (healthy, expected, can_return)): (&FoldedKey, (_, _, bool))| {
-            let is_below = |percent: usize| healthy * 100 < expected * percent;
-            is_below(SHORTAGE_PERCENT).then(|| Shortage {
+
+        let shortage = |(service, (healthy, expected)): (&FoldedKey, (usize, usize))| {
+            (healthy * 100 < expected * SHORTAGE_PERCENT).then(|| Shortage {
                 service: service.to_string(),
                 text: format!("{service}: {healthy} of {expected} instances that take over pass"),
-                is_collapse: can_return && is_below(COLLAPSE_PERCENT),
+                is_collapse: self.collapsed.contains(service),
             })
         };
         let mut shortages = Vec::from_iter(sums.into_iter().filter_map(shortage));
@@ -102,9 +114,19 @@ impl ReceiverWatch {
     }
 }
 
+fn has_collapsed(answers: &Answers, drained: &Datacenter) -> bool {
+    let Some(overload) = answers.overload.as_ref().filter(|it| !it.avoided) else { return false };
+    let mut receivers = answers.sizes.iter().filter(|it| it.datacenter == overload.datacenter);
+    answers.has_left(drained) && receivers.any(|size| 2 * size.healthy < size.normal)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::failover::{
+        fixture::{TestFederation, dc},
+        forecast::forecast,
+    };
 
     /// dc2 is drained, dc1 takes over, and dc3 is large. Returns whether each shortage is a collapse.
     fn update(watch: &mut ReceiverWatch, healthy: usize, total: usize) -> Vec<bool> {
@@ -122,9 +144,23 @@ mod tests {
         let mut watch = ReceiverWatch::default();
         assert!(update(&mut watch, 10, 10).is_empty());
         assert_eq!(update(&mut watch, 7, 10), [false]);
+        watch.collapsed.insert("web".into());
         assert_eq!(update(&mut watch, 1, 10), [true]);
         watch.reset();
         assert!(update(&mut watch, 1, 10).is_empty());
+    }
+
+    #[test]
+    fn receivers_have_collapsed_if_most_are_missing_and_the_drained_datacenter_is_better_off() {
+        let collapses = |receiving: usize, drained: usize| {
+            let mut federation = TestFederation::new(2);
+            federation.policy.as_mut().unwrap().normal_sizes = [(dc(1), 10), (dc(2), 10)].into();
+            federation.register(1, "web", "a", receiving, 0);
+            federation.register(2, "web", "a", drained, 0);
+            let view = federation.views()[1].assume_drained(&[dc(2)]);
+            has_collapsed(&forecast(&view, None, &[], &[]).unwrap().services[0].answers, &dc(2))
+        };
+        assert_eq!([collapses(4, 10), collapses(6, 10), collapses(4, 1)], [true, false, false]);
     }
 
     #[test]

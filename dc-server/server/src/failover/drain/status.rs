@@ -42,8 +42,9 @@ impl FailoverRequests {
         self.context.require_federation()?;
         let state = self.context.raft.view().load();
         let access = self.context.request_access(request, authorizer);
-        let statuses =
-            self.statuses(request, state.drains().all().cloned().collect(), &access).await;
+        let removed = self.failover.removed_datacenters();
+        let drains = state.drains().all().filter(|drain| !removed.contains(&drain.datacenter));
+        let statuses = self.statuses(request, drains.cloned().collect(), &access).await;
         self.context.federation_answer(state.drains().index().max(1), &statuses)
     }
 

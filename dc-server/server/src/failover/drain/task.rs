@@ -223,7 +223,8 @@ impl DrainCoordinator {
                 Some(CheckStatus::Passing | CheckStatus::Warning) => None,
             }
         });
-        let shortages = memory.receivers.update(dc, view.history().counts());
+        let counts = view.counts().all().map(|(service, entry)| (service, &entry.dc, entry.count));
+        let shortages = memory.receivers.update(dc, counts);
         // After the last step, a shortage has no step left to hold up, so it pauses the drain like a failed
         // rule.
         let rules = match shortages.first().filter(|_| drain.state == DrainState::Drained) {
@@ -235,6 +236,7 @@ impl DrainCoordinator {
             has_instances: memory.has_instances,
             is_lost: health == DatacenterHealth::Lost,
             is_gone: health == DatacenterHealth::Left && self.requests.failover.knows_federation(),
+            is_removed: self.requests.failover.removed_datacenters().contains(dc),
             shortages,
             emergency: lost.map(|it| format!("{} is lost", it.name)),
             rules,

@@ -6,18 +6,16 @@
 //! *complete*: reachable, and with enough healthy instances to take lookups back.
 
 use answers::forecast::PendingReturn;
-use api::{
-    catalog::fold,
-    failover_policy::{FailoverPolicy, InstanceCount, MinHealthy},
-};
-use state::failovers::StoredCeiling;
+use api::failover_policy::{FailoverPolicy, InstanceCount, MinHealthy};
+use state::failovers::{ReturnPhase, StoredCeiling};
 use topology::{Datacenter, duration};
 
 use crate::failover::{
+    candidate::Candidate,
     ceiling::{TargetStatus, ceilings},
     decision::Decision,
-    history::RecentHealth,
     progress::{hold_down, needs_permission},
+    size,
     view::FederationView,
 };
 
@@ -39,8 +37,10 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
     let text = if !status.reachable {
         format!("lookups move back when {dc} is reachable")
     } else if complete.is_empty() {
-        let history = view.history().get(dc, &fold(&candidates[at].target.service));
-        shortage(policy, dc, status, history.map_or(0, RecentHealth::healthy_before))
+        let Candidate { size, is_declared, .. } = candidates[at];
+        let instances =
+            if is_declared { status.normal } else { size::normal(size, policy).instances };
+        shortage(policy, dc, status, instances as usize)
     } else if status.is_blocked {
         format!("lookups move back when the path checks to {dc} pass")
     } else if present.errors <= present.stored {
@@ -49,6 +49,10 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
         format!("lookups move back when {dc} is healthy")
     } else if present.instances <= present.stored {
         format!("lookups move back when {dc} has more healthy instances")
+    } else if needs_permission(policy, stored) && decision.moved == 0 && status.drained == 0 {
+        format!(
+            "{dc} answers because no other datacenter may; the wait ends when an operator runs causeway failover return"
+        )
     } else {
         delay(policy, status, stored)
     };
@@ -60,7 +64,7 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
 
 /// Describes what an incomplete target needs before lookups return: a sum of weights if its
 /// instances have different weights and their sum is too low, and otherwise a number of instances.
-/// `before` is the highest number of instances that were recently healthy.
+/// `before` is the normal number of instances.
 fn shortage(
     policy: &FailoverPolicy,
     dc: &Datacenter,
@@ -95,9 +99,9 @@ fn shortage(
 fn delay(policy: &FailoverPolicy, status: &TargetStatus, stored: &StoredCeiling) -> String {
     if needs_permission(policy, stored) {
         "lookups move back when an operator runs causeway failover return".to_owned()
-    } else if stored.is_rising && status.drained == 100 {
+    } else if stored.phase == ReturnPhase::Rising && status.drained == 100 {
         "lookups move back when the drain ends".to_owned()
-    } else if stored.is_rising {
+    } else if stored.phase == ReturnPhase::Rising {
         format!("{} % of the lookups have moved back", stored.percent)
     } else if stored.relapses > 0 {
         let time = duration::format(hold_down(policy, stored));

@@ -152,7 +152,7 @@ fn a_query_tries_the_nearest_datacenters_before_the_listed_ones() {
     let known = ["dc3", "dc2", "dc5"].map(|dc| dc.parse().unwrap());
     let nearest = |limit| known.into_iter().take(limit).collect();
     let FailoverPlan { policy, targets, .. } = plan_query(&query, &"dc1".parse().unwrap(), nearest);
-    assert_eq!((policy.hold_down, policy.spill), (Duration::ZERO, false));
+    assert_eq!((policy.hold_down, policy.mode), (Duration::ZERO, Default::default()));
     let dcs: Vec<_> =
         targets.iter().map(|it| it.dc.as_ref().map_or("", Datacenter::as_str)).collect();
     assert_eq!(dcs, ["", "dc3", "dc2", "dc4"]);

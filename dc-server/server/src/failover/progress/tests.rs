@@ -1,9 +1,11 @@
 //! How ceilings fall and rise, at given times.
 
+use api::failover_policy::FailoverMode;
 use proptest::prelude::*;
 
 use super::*;
 use crate::failover::{
+    comparison::Comparison,
     fixture::{candidate, dc},
     shares::{
         percent,
@@ -51,7 +53,11 @@ impl Timeline {
             let status = TargetStatus { normal, ..status.with_stored(stored.as_ref()) };
             Candidate { status, stored, ..plain }
         };
-        (1..).zip(&self.statuses).map(with_record).collect()
+        let mut candidates = Vec::from_iter((1..).zip(&self.statuses).map(with_record));
+        let mut statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+        Comparison { policy: &self.policy, listed_after: Some(0) }.exempt(&mut statuses);
+        candidates.iter_mut().zip(statuses).for_each(|(it, status)| it.status = status);
+        candidates
     }
 
     fn permit(&mut self) {
@@ -77,7 +83,7 @@ fn lookups_return_in_steps_when_most_instances_are_back() {
 #[test]
 fn a_partial_failover_returns_by_the_same_rules() {
     let mut timeline = Timeline::manual();
-    timeline.policy.by_capacity = true;
+    timeline.policy.mode = FailoverMode::ByCapacity;
     assert_eq!(timeline.at(0, [18, 30]), [75, 25]);
     assert_eq!(timeline.at(1000, [30, 30]), [75, 25]);
     timeline.permit();
@@ -87,8 +93,10 @@ fn a_partial_failover_returns_by_the_same_rules() {
 
 #[test]
 fn a_weighted_target_returns_by_the_same_rules() {
-    let mut timeline =
-        Timeline::new(FailoverPolicy { weights: [(dc(1), 1)].into(), ..Default::default() });
+    let mut timeline = Timeline::new(FailoverPolicy {
+        mode: FailoverMode::Weights([(dc(1), 1)].into()),
+        ..Default::default()
+    });
     let mut at = |now, healthy| {
         let with = |healthy, weight| TargetStatus { weight, ..sized(healthy, 30, 1) };
         timeline.advance(now, &[with(30, 10), with(healthy, 90)])[1]
@@ -99,8 +107,11 @@ fn a_weighted_target_returns_by_the_same_rules() {
 #[test]
 fn with_spill_lookups_return_to_a_target_that_is_always_below_the_minimum() {
     let min_healthy = api::failover_policy::MinHealthy::Instances(4);
-    let mut timeline =
-        Timeline::new(FailoverPolicy { spill: true, min_healthy, ..Default::default() });
+    let mut timeline = Timeline::new(FailoverPolicy {
+        mode: FailoverMode::Spill,
+        min_healthy,
+        ..Default::default()
+    });
     let mut at = |now, healthy| timeline.advance(now, &[sized(healthy, 2, 1), sized(30, 30, 1)])[0];
     assert_eq!([at(0, 2), at(1, 0), at(2, 2), at(100, 2)], [50, 0, 0, 50]);
     assert_eq!(timeline.stored, []);
@@ -169,16 +180,72 @@ fn a_complete_target_keeps_the_lookups_that_it_had_to_take_back() {
 }
 
 #[test]
-fn a_short_failure_of_the_substitute_does_not_end_a_manual_return() {
+fn the_first_target_answers_if_all_wait_for_an_operator() {
     let mut timeline = Timeline::manual();
     timeline.at(0, [0, 30]);
     assert_eq!(timeline.at(100, [30, 30]), [0, 100]);
     assert_eq!(timeline.at(101, [30, 0]), [100, 0]);
     assert_eq!(timeline.at(106, [30, 30]), [100, 0]);
-    timeline.at(110, [30, 0]);
-    timeline.at(115, [30, 30]);
-    assert_eq!(timeline.at(200, [30, 30]), [0, 100]);
-    assert_eq!(timeline.at(1000, [30, 30]), [0, 100]);
+    assert_eq!(timeline.at(1000, [30, 30]), [100, 0]);
+    assert_eq!(timeline.stored.len(), 2, "the operator is still needed");
+}
+
+#[test]
+fn a_target_that_waits_for_an_operator_avoids_substitutes_that_do_the_same() {
+    let mut timeline = Timeline::manual();
+    timeline.at(0, [0, 30, 30]);
+    assert_eq!(timeline.at(1, [30, 30, 30]), [0, 100, 0]);
+    let mut candidates = timeline.candidates();
+    adopt_waits(&timeline.policy, &mut candidates, &["web in dc2".into()].into());
+    timeline.stored = advance(&timeline.policy, &candidates, &mut timeline.memory, Duration::ZERO);
+    assert_eq!(timeline.at(1000, [30, 30, 30]), [0, 0, 100]);
+}
+
+#[test]
+fn two_partial_moves_that_wait_for_an_operator_do_not_cross() {
+    let mut timeline = Timeline::manual();
+    timeline.policy.mode = FailoverMode::ByCapacity;
+    timeline.at(0, [12, 30]);
+    timeline.at(1, [30, 15]);
+    let mut with_remote_wait = |healthy: [usize; 2]| {
+        timeline.at(2, healthy);
+        let mut candidates = timeline.candidates();
+        adopt_waits(&timeline.policy, &mut candidates, &["web in dc2".into()].into());
+        timeline.stored =
+            advance(&timeline.policy, &candidates, &mut timeline.memory, Duration::ZERO);
+        timeline.at(2, healthy)
+    };
+    assert_eq!(with_remote_wait([30, 30]), [100, 0]);
+    assert_eq!(with_remote_wait([6, 30]), [25, 75]);
+}
+
+#[test]
+fn a_return_does_not_wait_for_more_instances_while_a_small_substitute_is_overloaded() {
+    let mut timeline = Timeline::new(FailoverPolicy::default());
+    let mut at = |now, healthy| timeline.advance(now, &[sized(healthy, 30, 1), sized(5, 5, 1)])[0];
+    assert_eq!([at(0, 0), at(100, 2), at(200, 2)], [0, 0, 0]);
+    assert_eq!([at(200, 21), at(229, 21), at(230, 21), at(260, 21)], [0, 0, 10, 100]);
+}
+
+#[test]
+fn lookups_return_at_once_when_their_substitute_collapses() {
+    for healthy in [21, 30] {
+        let mut timeline = Timeline::new(FailoverPolicy::default());
+        timeline.at(0, [0, 30]);
+        assert_eq!(timeline.at(1, [healthy, 30]), [0, 100]);
+        assert_eq!(timeline.at(2, [healthy, 3]), [100, 0]);
+        assert_eq!(timeline.at(3, [healthy, 30]), [100, 0]);
+    }
+}
+
+#[test]
+fn a_first_deployment_needs_no_operator_and_is_no_failover() {
+    let mut timeline = Timeline::manual();
+    let starting = TargetStatus { has_failed: false, ..sized(0, 30, 1) };
+    assert_eq!(timeline.advance(0, &[starting, sized(30, 30, 1)]), [0, 100]);
+    assert_eq!(timeline.at(1, [30, 30]), [0, 100]);
+    assert_eq!(timeline.stored[0].cause, CeilingCause::Deployment);
+    assert_eq!(timeline.at(60, [30, 30]), [100, 0]);
 }
 
 #[test]
@@ -272,8 +339,9 @@ proptest! {
         for (seconds, damage) in events {
             let mut statuses = intact.clone();
             damage.into_iter().for_each(|damage| damage.apply(&mut statuses[at]));
-            // A drain has steps of its own.
+            // A drain and a move because of errors have steps of their own.
             statuses[at].drained = 0;
+            statuses[at].errors = None;
             for _ in 0..seconds {
                 now += 1;
                 let next = timeline.advance(now, &statuses)[at];

@@ -6,14 +6,15 @@
 //! count as if they caused all of it, and the receiver that would be used most decides. The load of
 //! callers in the lost datacenter goes where a drain would send it. If no lookup would move, the
 //! users are assumed to move instead, and all remaining datacenters of the service share the load.
-
-use std::collections::BTreeMap;
+//!
+//! Lookups with a tag, a filter or a subset only get some instances, so each of them is examined as if it caused all the
+//! load of its instances.
 
 use answers::{
-    forecast::{AnsweringInstances, CallerReport, ServiceReport},
+    forecast::{AnsweringInstances, Answers, CallerReport, ServiceReport},
     readiness::Readiness,
 };
-use api::catalog::fold;
+use api::catalog::{Text, fold};
 use topology::Datacenter;
 
 use super::{Finding, ReadinessFacts, ReadinessRule};
@@ -24,6 +25,8 @@ struct Receiver<'a> {
     /// The load that the receiver would get, as a part of its own capacity, if the lost instances were fully
     /// used. It is 0.5 if a capacity of 10 moves entirely to a receiver with a capacity of 20.
     added: f64,
+    /// What the lookups select; empty for the whole service.
+    lookup: &'a str,
 }
 
 /// Returns a finding that tells whether the receivers can carry the load of a service; `None` if no load moves.
@@ -33,7 +36,7 @@ struct Receiver<'a> {
 /// `use_max` states the highest use that is safe: 100 / (1 + 0.5) = 66 %.
 pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Option<Finding> {
     let name = &service.service;
-    let receivers = receivers(facts, service)?;
+    let receivers = receivers(facts, service);
     let measured = facts.measured_use.get(&fold(name));
     let use_in =
         |dc: &Datacenter| measured.and_then(|uses| uses.get(dc)).map(|percent| f64::from(*percent));
@@ -59,6 +62,7 @@ pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Op
         ),
         None => (Readiness::Yes, format!("if it uses less than {max} % of its capacity now")),
     };
+    let text = if worst.lookup.is_empty() { text } else { format!("{text} ({})", worst.lookup) };
     let text = match facts.traffic.get(&fold(name)) {
         Some(traffic) => format!(
             "{text}; {} requests per second and {} open connections would move",
@@ -73,17 +77,15 @@ pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Op
 
 /// Returns the receivers for each datacenter whose callers use the examined one, or did before a
 /// drain, so a receiver may appear several times. If none of their lookups would move, all
-/// remaining datacenters of the service are receivers. Empty without such callers; `None` if the
-/// service has no available instance in the examined datacenter.
-fn receivers<'a>(
-    facts: &ReadinessFacts<'a>,
-    service: &'a ServiceReport,
-) -> Option<Vec<Receiver<'a>>> {
-    let weights: &BTreeMap<Datacenter, u64> = facts.weights.get(&service.service)?;
-    let here = *weights.get(facts.dc)? as f64;
+/// remaining datacenters of the service are receivers. Empty without such callers.
+fn receivers<'a>(facts: &ReadinessFacts<'a>, service: &'a ServiceReport) -> Vec<Receiver<'a>> {
+    let weights = facts.weights.get(&service.service);
+    let here = weights.and_then(|weights| weights.get(facts.dc)).map(|weight| *weight as f64);
     let is_user =
         |it: &&CallerReport| it.answers.uses(facts.dc.as_str()) || it.answers.has_left(facts.dc);
-    let users: Vec<_> = service.callers.iter().filter(is_user).collect();
+    // Lookups of the whole service come last, so that they are named if a selection is just as bad.
+    let selections = service.lookups.iter().filter(|it| !it.answers.proxies);
+    let users: Vec<_> = selections.chain(&service.callers).filter(is_user).collect();
     let mut receivers = Vec::new();
     for caller in &users {
         let drained = caller.answers.drained.as_ref().map_or(&[][..], |it| &it.instances);
@@ -98,19 +100,60 @@ fn receivers<'a>(
             let before = now.iter().find(is_same).map_or(0.0, |it| it.share_among(now));
             (group.share_among(groups) - before).max(0.0)
         };
+        let lookup = &*caller.answers.lookup;
+        let is_selection = !lookup.is_empty() || selects_part(facts, &caller.answers, groups);
+        // A service that redirects to all instances of another one is covered by the finding about that one.
+        let moving =
+            if is_selection { Some(selected_capacity(&caller.answers, facts.dc)) } else { here };
+        let Some(moving) = moving else { continue };
         let groups = || groups.iter().filter(|it| it.datacenter != *facts.dc && increase(it) > 0.0);
         let all: f64 = groups().map(increase).sum();
         for group in groups() {
-            let weight = facts.weights.get(&group.service).and_then(|it| it.get(&group.datacenter));
-            let capacity = weight.map_or(group.capacity(), |weight| *weight as f64).max(1.0);
-            let added = here * increase(group) / all / capacity;
-            receivers.push(Receiver { dc: &group.datacenter, added });
+            let whole =
+                whole_capacity(facts, &group.service, &group.datacenter).filter(|_| !is_selection);
+            let capacity = whole.unwrap_or(group.capacity());
+            let added = moving * increase(group) / all / capacity.max(1.0);
+            receivers.push(Receiver { dc: &group.datacenter, added, lookup });
         }
     }
-    if receivers.is_empty() && !users.is_empty() {
+
+    let is_whole = |caller: &&CallerReport| caller.answers.lookup.is_empty();
+    if let Some((weights, here)) = weights.zip(here)
+        && receivers.iter().all(|it| !it.lookup.is_empty())
+        && users.iter().any(is_whole)
+    {
         let others = || weights.iter().filter(|(dc, _)| !facts.failover.lost.contains(dc));
         let added = here / others().map(|(_, weight)| *weight as f64).sum::<f64>().max(1.0);
-        receivers.extend(others().map(|(dc, _)| Receiver { dc, added }));
+        receivers.extend(others().map(|(dc, _)| Receiver { dc, added, lookup: "" }));
     }
-    Some(receivers)
+    receivers
+}
+
+fn whole_capacity(facts: &ReadinessFacts<'_>, service: &Text, dc: &Datacenter) -> Option<f64> {
+    Some(*facts.weights.get(service)?.get(dc)? as f64)
+}
+
+/// Returns whether a lookup of a whole service only gets some of the instances in a datacenter, now or `then`, as with a
+/// default subset or a redirect to a subset.
+fn selects_part(
+    facts: &ReadinessFacts<'_>,
+    answers: &Answers,
+    then: &[AnsweringInstances],
+) -> bool {
+    let is_part = |group: &AnsweringInstances| {
+        whole_capacity(facts, &group.service, &group.datacenter)
+            .is_some_and(|all| group.capacity() < all)
+    };
+    !answers.proxies && answers.now.iter().chain(then).any(is_part)
+}
+
+/// Returns the healthy capacity of the instances in `dc` that a lookup selects.
+fn selected_capacity(answers: &Answers, dc: &Datacenter) -> f64 {
+    let sizes = answers.sizes.iter().filter(|size| size.datacenter == *dc);
+    let answering = answers.now.iter().filter(|group| group.datacenter == *dc);
+    // Servers of earlier versions report no sizes.
+    sizes
+        .map(|size| size.healthy as f64)
+        .chain(answering.map(|it| it.capacity()))
+        .fold(0.0, f64::max)
 }

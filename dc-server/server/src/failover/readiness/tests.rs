@@ -1,5 +1,6 @@
 //! Which findings forbid the loss of a datacenter, and which a drain.
 
+use api::failover_policy::FailoverMode;
 use serde_json::json;
 
 use super::*;
@@ -149,7 +150,7 @@ fn only_datacenters_that_get_the_load_count_as_capacity() {
     federation.measured = Some(40);
     let text = "uses 40 % of its capacity; dc1 would use 440 %".to_owned();
     assert_eq!(federation.readiness(), (Readiness::No, text));
-    federation.federation.policy.as_mut().unwrap().by_capacity = true;
+    federation.federation.policy.as_mut().unwrap().mode = FailoverMode::ByCapacity;
     assert_eq!(federation.readiness().0, Readiness::Yes);
 }
 
@@ -157,11 +158,35 @@ fn only_datacenters_that_get_the_load_count_as_capacity() {
 fn a_measured_receiver_does_not_hide_a_small_one_without_measurements() {
     let mut federation = Federation::new([1, 10, 100]);
     let weights = [(dc(1), 25), (dc(2), 50), (dc(3), 25)].into();
-    federation.federation.policy.as_mut().unwrap().weights = weights;
+    federation.federation.policy.as_mut().unwrap().mode = FailoverMode::Weights(weights);
     federation.measured = Some(40);
     federation.measured_in = dc(3);
     let text = "uses 40 % of its capacity; dc1 would use 440 %".to_owned();
     assert_eq!(federation.readiness(), (Readiness::No, text));
+}
+
+#[test]
+fn the_capacity_for_a_used_tag_only_has_its_instances() {
+    let mut federation = Federation::new([9, 0]);
+    federation.federation.register(1, "web", "v2", 1, 0);
+    federation.federation.register(2, "web", "v2", 10, 0);
+    federation.measured = Some(30);
+    assert_eq!(federation.readiness().0, Readiness::Yes);
+    federation.used.push(tagged("web", "v2"));
+    let text = "uses 30 % of its capacity; dc1 would use 330 % (tag v2)".to_owned();
+    assert_eq!(federation.readiness(), (Readiness::No, text));
+}
+
+#[test]
+fn the_capacity_for_a_default_subset_only_has_its_instances() {
+    let mut federation = Federation::new([9, 0]);
+    federation.federation.register(1, "web", "v2", 1, 0);
+    federation.federation.register(2, "web", "v2", 10, 0);
+    let subsets = json!({ "v2": { "Filter": "v2 in Service.Tags" } });
+    federation.federation.entry(&json!({
+        "Kind": "service-resolver", "Name": "web", "DefaultSubset": "v2", "Subsets": subsets,
+    }));
+    assert_eq!(federation.readiness().1, "if it uses less than 9 % of its capacity now");
 }
 
 #[test]
@@ -199,7 +224,7 @@ fn a_witness_beside_another_datacenter_hides_no_service() {
 fn only_the_increase_of_a_share_is_load_that_moves() {
     let mut federation = Federation::new([10, 10, 1000]);
     let weights = [(dc(2), 50), (dc(3), 50)].into();
-    federation.federation.policy.as_mut().unwrap().weights = weights;
+    federation.federation.policy.as_mut().unwrap().mode = FailoverMode::Weights(weights);
     federation.measured = Some(40);
     assert_eq!(federation.readiness().1, "uses 40 % of its capacity; dc1 would use 80 %");
 }

@@ -23,7 +23,14 @@ pub(in crate::failover) fn sized(healthy: usize, total: usize, weight: u16) -> T
         weight_max: weight,
         ..InstanceCount::default()
     };
-    TargetStatus { count, normal: total_weight, reachable: true, ..TargetStatus::default() }
+    let has_failed = healthy < total;
+    TargetStatus {
+        count,
+        normal: total_weight,
+        has_failed,
+        reachable: true,
+        ..TargetStatus::default()
+    }
 }
 
 fn in_order(min: u32) -> FailoverPolicy {
@@ -31,7 +38,7 @@ fn in_order(min: u32) -> FailoverPolicy {
 }
 
 fn by_capacity() -> FailoverPolicy {
-    FailoverPolicy { by_capacity: true, ..FailoverPolicy::default() }
+    FailoverPolicy { mode: FailoverMode::ByCapacity, ..FailoverPolicy::default() }
 }
 
 fn percents<const N: usize>(policy: &FailoverPolicy, targets: [TargetStatus; N]) -> Vec<u8> {
@@ -40,7 +47,10 @@ fn percents<const N: usize>(policy: &FailoverPolicy, targets: [TargetStatus; N])
 
 fn weighted<const N: usize>(weights: [u32; N], mut targets: [TargetStatus; N]) -> Vec<u8> {
     zip(&mut targets, weights).for_each(|(target, weight)| target.weight = weight);
-    percents(&FailoverPolicy { weights: [(dc(1), 1)].into(), ..in_order(1) }, targets)
+    percents(
+        &FailoverPolicy { mode: FailoverMode::Weights([(dc(1), 1)].into()), ..in_order(1) },
+        targets,
+    )
 }
 
 fn drained(drained: u8, target: TargetStatus) -> TargetStatus {
@@ -94,7 +104,7 @@ fn by_capacity_does_not_overload_a_small_substitute() {
 
 #[test]
 fn spill_only_moves_the_part_of_the_missing_instances() {
-    let spill = FailoverPolicy { spill: true, ..in_order(4) };
+    let spill = FailoverPolicy { mode: FailoverMode::Spill, ..in_order(4) };
     assert_eq!(percents(&spill, [4, 9].map(target)), [100, 0]);
     assert_eq!(percents(&spill, [1, 9].map(target)), [25, 75]);
     assert_eq!(percents(&spill, [1, 2, 9].map(target)), [25, 50, 25]);
@@ -138,6 +148,8 @@ pub(in crate::failover) enum Damage {
     Failures(usize),
     Loss,
     Degradation,
+    BlockedPath,
+    Errors(u8),
     Drain(u8),
 }
 
@@ -148,9 +160,12 @@ impl Damage {
                 let count = &mut target.count;
                 count.healthy = count.healthy.saturating_sub(failed);
                 count.healthy_weight = count.healthy as u64 * u64::from(count.weight_max);
+                target.has_failed = true;
             }
             Damage::Loss => target.reachable = false,
             Damage::Degradation => target.is_degraded = true,
+            Damage::BlockedPath => target.is_blocked = true,
+            Damage::Errors(kept) => target.errors = Some(kept.min(target.errors.unwrap_or(100))),
             Damage::Drain(percent) => target.drained = target.drained.max(percent),
         }
     }
@@ -161,6 +176,8 @@ pub(in crate::failover) fn any_damage() -> impl Strategy<Value = Damage> {
         4 => (1..30_usize).prop_map(Damage::Failures),
         1 => Just(Damage::Loss),
         1 => Just(Damage::Degradation),
+        1 => Just(Damage::BlockedPath),
+        1 => (0..4_u8).prop_map(|step| Damage::Errors(25 * step)),
         1 => (1..=10_u8).prop_map(|step| Damage::Drain(10 * step)),
     ]
 }
@@ -174,15 +191,17 @@ pub(in crate::failover) fn any_federation()
         (1..=100_u8).prop_map(MinHealthy::Percent)
     ];
     (0..4, minimum, targets).prop_map(|(kind, min_healthy, targets)| {
-        let weights = (kind == 1).then(|| (dc(1), 1)).into_iter().collect();
-        let spill = kind == 2;
-        let by_capacity = kind == 3;
+        let mode = match kind {
+            0 => FailoverMode::InOrder,
+            1 => FailoverMode::Weights([(dc(1), 1)].into()),
+            2 => FailoverMode::Spill,
+            _ => FailoverMode::ByCapacity,
+        };
         let target = |(size, weight, part)| TargetStatus {
             weight: if kind == 1 { part } else { 0 },
             ..sized(size, size, weight)
         };
-        let policy =
-            FailoverPolicy { min_healthy, weights, spill, by_capacity, ..Default::default() };
+        let policy = FailoverPolicy { min_healthy, mode, ..Default::default() };
         (policy, targets.into_iter().map(target).collect())
     })
 }
@@ -205,9 +224,14 @@ proptest! {
             let before = divide(&policy, &targets);
             damage.apply(&mut targets[at]);
             let after = divide(&policy, &targets);
+            // If all paths fail, the path checks are ignored.
+            if targets.iter().all(|target| target.is_blocked || !target.is_usable()) {
+                break;
+            }
             prop_assert!(after[at] <= before[at] + 1e-6, "{before:?}, then {after:?}: {targets:#?}");
-            // The lookups of a degraded target follow what the others can carry.
-            let is_exempt = (0..len).any(|other| other != at && targets[other].is_degraded);
+            // The lookups of a degraded target, or one with errors, follow what the others can carry.
+            let follows = |target: &TargetStatus| target.is_degraded || target.errors.is_some();
+            let is_exempt = (0..len).any(|other| other != at && follows(&targets[other]));
             for other in (0..len).filter(|other| *other != at && !is_exempt) {
                 prop_assert!(after[other] >= before[other] - 1e-6, "{before:?}, then {after:?}: {targets:#?}");
             }
@@ -241,7 +265,7 @@ proptest! {
         let after = divide(&policy, &targets)[at];
         let expected = before[at] * f64::from(10 - step) / 10.0;
         // With `by_capacity` and `spill`, a substitute keeps what still fits into the rest of its capacity.
-        let has_own_offer = !(policy.by_capacity || policy.spill) || at == 0;
+        let has_own_offer = at == 0 || matches!(policy.mode, FailoverMode::InOrder | FailoverMode::Weights(_));
         if has_own_offer && targets.iter().all(|it| it.is_sufficient(&policy)) {
             prop_assert!((after - expected).abs() < 1e-6, "{after} instead of {expected}");
         }

@@ -37,7 +37,7 @@ use super::{
 use crate::{
     context::decode,
     failover::{
-        decision::{Candidate, candidates},
+        candidate::{Candidate, Targets},
         plan::plan_subject,
         requests::FailoverRequests,
         subject::FailoverSubject,
@@ -252,12 +252,13 @@ impl SignalRecorder {
         has_room: impl FnOnce() -> bool,
         wanted: &mut BTreeSet<Text>,
     ) -> Result<(Option<ErrorMove>, Option<MoveNote>), RpcError> {
-        let plan = plan_subject(view, &FailoverSubject::service(&key.0))?;
+        let subject = FailoverSubject::service(&key.0);
+        let plan = plan_subject(view, &subject)?;
         let Some((plan, _)) = plan.filter(|(plan, _)| plan.policy.on_errors != ErrorResponse::Off)
         else {
             return Ok((None, None));
         };
-        let candidates = candidates(view, &plan, view.failover(&key.0))?;
+        let candidates = Targets::new(view, &plan, &subject).all()?;
         let key_of = |Candidate { target, .. }: &Candidate| {
             (fold(&target.service), target.datacenter(view).clone())
         };

@@ -25,6 +25,7 @@ use crate::{
     },
     failover::{
         requests::FailoverRequests,
+        survey::local_waits,
         usage::{RemoteUse, UsageReport},
     },
     mesh::traffic::{self, ServiceTraffic},
@@ -92,6 +93,8 @@ impl FailoverRequests {
             usage.traffic = self.traffic.totals(Instant::now());
             usage.errors = self.suspect_observers();
             usage.paths = Some(self.path_coverage());
+            usage.waiting =
+                local_waits(&state, &self.context.home).map(|(_, it)| it.clone()).collect();
         }
         usage.intermediate_life_ms = state.mesh_ca().get().and_then(|ca| {
             let life =
@@ -104,7 +107,15 @@ impl FailoverRequests {
     /// Returns the merged usage reports of the servers of this datacenter, with their `lookups`.
     /// Servers that do not answer are left out.
     pub(crate) async fn datacenter_usage(&self, request: &RpcRequest) -> UsageReport {
-        let mut usage = self.server_usage();
+        self.with_peer_usage(self.server_usage(), request).await
+    }
+
+    /// Adds the reports of the other servers of this datacenter to `usage`.
+    pub(crate) async fn with_peer_usage(
+        &self,
+        mut usage: UsageReport,
+        request: &RpcRequest,
+    ) -> UsageReport {
         let deadline = request.deadline.min(Instant::now() + PEER_TIMEOUT);
         let operation = Operation::RemoteUsage { scope: FederationScope::Server };
         let request =

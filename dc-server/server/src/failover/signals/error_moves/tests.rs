@@ -1,7 +1,10 @@
 //! A closed loop of reports, samples and moves: callers in dc1 send their requests by the shares, and dc1 and dc2
 //! answer with errors.
 
-use api::rpc::mesh::{RequestCounts, Traffic, TrafficReport};
+use api::{
+    failover_policy::FailoverMode,
+    rpc::mesh::{RequestCounts, Traffic, TrafficReport},
+};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::*;
@@ -168,7 +171,7 @@ fn the_limit_ends_without_reports() {
 #[test]
 fn errors_in_all_datacenters_move_nothing() {
     let mut run = Loop::new(0);
-    run.policy.weights = [(dc(1), 1), (dc(2), 1)].into();
+    run.policy.mode = FailoverMode::Weights([(dc(1), 1), (dc(2), 1)].into());
     run.statuses.iter_mut().for_each(|status| status.weight = 1);
     run.run(100, &|_, _, _| 0.3);
     assert_eq!((&*run.steps, run.note), (&[][..], Some(MoveNote::NoBetterTarget)));

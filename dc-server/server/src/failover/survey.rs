@@ -1,0 +1,140 @@
+//! What the leader asks other servers for, because its own view lacks it: the scopes that the callers of its followers look
+//! up, and the targets that wait for an operator in other datacenters.
+//!
+//! A server that does not answer changes nothing: a scope stays for a while after it was last reported.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use api::{
+    catalog::Text,
+    config_entry::{ConfigEntries, SERVICE_RESOLVER},
+    failover_policy::{FailoverPolicy, ReturnMode},
+    rpc::{Operation, operation::FederationScope},
+};
+use state::{ReplicatedState, catalog::FoldedKey, sizes::LookupScope};
+use tokio::time::{Instant, sleep};
+use topology::Datacenter;
+
+use super::{progress::awaits_permission, requests::FailoverRequests, scope};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a scope stays after the last server has reported it. A restarted server may only learn of a lookup again when
+/// its blocking query returns, which takes at most ten minutes.
+const SCOPE_GRACE: Duration = Duration::from_secs(15 * 60);
+
+/// Maximum number of scopes of one service with sizes and ceilings of their own. The leader counts each of them whenever
+/// the service changes. Further scopes still fail over, but return without a hold-down time of their own.
+const SCOPES_MAX: usize = 32;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Survey {
+    /// The scopes in use, by service.
+    pub(super) scopes: BTreeMap<FoldedKey, BTreeSet<LookupScope>>,
+    /// The targets that wait for an operator in their own datacenters. Only known while a local target waits too.
+    pub(super) waiting: BTreeSet<Text>,
+}
+
+/// When each scope was last reported.
+type Reported = BTreeMap<FoldedKey, BTreeMap<LookupScope, Instant>>;
+
+impl FailoverRequests {
+    /// Keeps the survey up to date while this server is the leader, until the future is dropped.
+    pub async fn run_survey(self: Arc<Self>) {
+        let mut reported = None;
+        loop {
+            sleep(api::poll::delay(INTERVAL)).await;
+            let state = self.context.raft.view().load();
+            let has_policies = self.failover.default.is_some()
+                || state.config_entries().of_kind(SERVICE_RESOLVER).next().is_some();
+            if !self.context.raft.is_leader() || !has_policies {
+                reported = None;
+                self.failover.survey.store(None);
+                continue;
+            }
+
+            let reported = reported.get_or_insert_with(|| stored_scopes(&state));
+            self.update_scopes(&state, reported).await;
+            let scopes =
+                reported.iter().map(|(it, scopes)| (it.clone(), scopes.keys().cloned().collect()));
+            let survey =
+                Survey { scopes: scopes.collect(), waiting: self.remote_waits(&state).await };
+            if self.failover.survey.load().as_deref() != Some(&survey) {
+                self.failover.survey.store(Some(Arc::new(survey)));
+            }
+        }
+    }
+
+    async fn update_scopes(&self, state: &ReplicatedState, reported: &mut Reported) {
+        let request = self
+            .context
+            .internal_request(Operation::RemoteUsage { scope: FederationScope::Server });
+        let usage = self.with_peer_usage(self.failover.usage().report(), &request).await;
+        let now = Instant::now();
+        for lookup in usage.lookups.iter().filter_map(|subject| subject.as_service()) {
+            let scope = scope::of(lookup, state);
+            if scope != LookupScope::default() {
+                let scopes = reported.entry(lookup.name.clone()).or_default();
+                if scopes.len() < SCOPES_MAX || scopes.contains_key(&scope) {
+                    scopes.insert(scope, now);
+                }
+            }
+        }
+
+        reported.retain(|_, scopes| {
+            scopes.retain(|_, at| now < *at + SCOPE_GRACE);
+            !scopes.is_empty()
+        });
+    }
+
+    async fn remote_waits(&self, state: &ReplicatedState) -> BTreeSet<Text> {
+        if !self.failover.has_manual_waits(state) {
+            return BTreeSet::new();
+        }
+        let request = self
+            .context
+            .internal_request(Operation::RemoteUsage { scope: FederationScope::Datacenter });
+        let mut reports = self.remote_usage_by_datacenter(&request).await;
+        reports.remove(&self.context.home);
+        reports.values().flatten().flat_map(|report| report.waiting.iter().cloned()).collect()
+    }
+}
+
+/// Returns the services and the names of the targets in `home` whose return needs the permission of an operator if
+/// it is manual.
+pub(super) fn local_waits<'a>(
+    state: &'a ReplicatedState,
+    home: &'a Datacenter,
+) -> impl Iterator<Item = (&'a FoldedKey, &'a Text)> {
+    state.failovers().all().flat_map(move |(service, record)| {
+        let waiting = record.ceilings.iter().filter(|it| awaits_permission(it));
+        let local = waiting.filter(move |it| scope::datacenter_of(&it.target) == home.as_str());
+        local.map(move |stored| (service, &stored.target))
+    })
+}
+
+impl super::Failover {
+    fn has_manual_waits(&self, state: &ReplicatedState) -> bool {
+        let is_manual = |policy: &FailoverPolicy| policy.returns == ReturnMode::Manual;
+        local_waits(state, self.home()).any(|(service, _)| {
+            let resolver = state.config_entries().resolver(service);
+            let mut own = resolver.into_iter().flat_map(|resolver| resolver.failovers());
+            own.any(|(_, failover)| is_manual(&failover.policy))
+                || self.default.as_deref().is_some_and(is_manual)
+        })
+    }
+}
+
+/// A new leader continues with the scopes of its predecessor.
+fn stored_scopes(state: &ReplicatedState) -> Reported {
+    let now = Instant::now();
+    let with_scopes = state.sizes().all().filter(|(_, sizes)| !sizes.scopes.is_empty());
+    let entry = |scope: &LookupScope| (scope.clone(), now);
+    with_scopes
+        .map(|(service, sizes)| (service.clone(), sizes.scopes.iter().map(entry).collect()))
+        .collect()
+}

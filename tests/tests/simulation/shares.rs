@@ -4,8 +4,11 @@
 //!
 //! The seed chooses the kind of policy, and the numbers and weights of the instances. All datacenters have the
 //! same node names.
+//!
+//! These tests ask whether the load follows the rules. The `judge` asks whether the rules are good for the callers.
 
 mod callers;
+mod judge;
 
 use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
@@ -25,7 +28,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use serde_json::Value;
 use tests::{fault_schedule::ActiveFaults, simulated_cluster::SimulatedCluster};
 
-use self::callers::{Callers, Client};
+use self::callers::{CALLERS, Callers, Client};
 use super::failover::datacenter_name;
 
 const DATACENTERS: usize = 3;
@@ -102,7 +105,7 @@ impl Federation {
         let weights = [1..3, 2..11, 2..5].map(|range| {
             Vec::from_iter((0..rng.random_range(8..13)).map(|_| rng.random_range(range.clone())))
         });
-        let callers = Callers::start(&mut cluster, 0);
+        let callers = Callers::start(&mut cluster, 0, CALLERS);
         let mut federation = Self { cluster, policy, weights, failed: 0, callers };
         for dc in 0..DATACENTERS {
             for number in 0..federation.weights[dc].len() {

@@ -18,7 +18,7 @@ use serde_json::Value;
 use tests::simulated_cluster::SimulatedCluster;
 
 /// The number of agents of each kind, and of DNS questions.
-const CALLERS: usize = 150;
+pub(super) const CALLERS: usize = 150;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -61,11 +61,11 @@ impl Client {
 }
 
 impl Callers {
-    /// Starts the callers in the datacenter of a node.
-    pub(super) fn start(cluster: &mut SimulatedCluster, node: usize) -> Self {
+    /// Starts the callers in the datacenter of a node, with `count` agents of each kind.
+    pub(super) fn start(cluster: &mut SimulatedCluster, node: usize, count: usize) -> Self {
         let mut agents = |failover| {
             let start = |number| cluster.lookup_agent(node, &format!("caller-{number}"), failover);
-            Vec::from_iter((0..CALLERS).map(start))
+            Vec::from_iter((0..count).map(start))
         };
         let ordinary = agents(ClientFailover::Lookups);
         let balancers = agents(ClientFailover::LookupsAndCatalog);
@@ -106,6 +106,14 @@ impl Callers {
             }
         }
         is_stable
+    }
+
+    /// Asks the first agent for passing instances, and returns the status and the body of its answer.
+    pub(super) async fn send(self, path: String, parameter: (&str, &str)) -> (u16, String) {
+        let query = &[("passing", ""), parameter];
+        let request = ApiRequest { method: Method::GET, path: &path, query, body: Bytes::new() };
+        let answer = self.ordinary[0].another().send(request, TIMEOUT).await.unwrap();
+        (answer.status.as_u16(), String::from_utf8_lossy(&answer.body).into_owned())
     }
 
     async fn look_up(&self, caller: usize, client: Client) -> Choice {

@@ -1,0 +1,251 @@
+//! The real servers and agents of the judge, and what schedulers, operators and callers do with them.
+//!
+//! dc1 has three servers and a client agent. dc2 and dc3 have one server each.
+
+use std::{sync::Arc, time::Duration};
+
+use api::{
+    catalog::{
+        CatalogService, CheckStatus, Deregistration, DeregistrationTarget, HealthCheck,
+        Registration, Weights,
+    },
+    rpc::{Consistency, FailoverExplain, Operation, RecordWrite, RpcRequest, operation},
+};
+use futures::{StreamExt, stream};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use serde_json::Value;
+use tests::{rpc_store::rpc_request, simulated_cluster::SimulatedCluster};
+use uuid::Uuid;
+
+use super::{
+    story::Selection,
+    truth::{Condition, Instance, Instances, Network},
+};
+use crate::{
+    failover::datacenter_name,
+    shares::{DATACENTERS, SETTLING_TIME, callers::Callers},
+};
+
+/// The servers of each datacenter.
+const SERVERS: [&[usize]; DATACENTERS] = [&[0, 1, 2], &[4], &[5]];
+
+/// The node at which the applications of each datacenter run.
+const APPLICATIONS: [usize; DATACENTERS] = [3, 4, 5];
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The number of requests that the applications of a datacenter send at the same time.
+const PARALLEL_REQUESTS: usize = 32;
+
+/// An instance in an answer, with its weight there.
+pub(super) struct Answered {
+    pub(super) number: usize,
+    pub(super) weight: f64,
+}
+
+pub(super) struct Federation {
+    pub(super) cluster: SimulatedCluster,
+    pub(super) network: Network,
+    callers: Vec<Callers>,
+    /// What the catalogs have of each service.
+    registered: Vec<Instances>,
+    rng: SmallRng,
+}
+
+pub(super) fn service_name(service: usize) -> String {
+    format!("s{service}")
+}
+
+impl Federation {
+    pub(super) fn start(seed: u64, services: usize) -> Self {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let idle = Arc::new(|_, _, _, _| Box::pin(std::future::pending()) as _);
+        let mut cluster = SimulatedCluster::new(crate::credentials(), 3, 1, rng.random(), idle);
+        cluster.add_datacenter(2);
+        cluster.add_datacenter(3);
+        cluster.clock_error_max = 1;
+        cluster.settings.snapshot_entries = 4000;
+        (0..cluster.len()).for_each(|node| cluster.start(node));
+        cluster.run(2 * SETTLING_TIME);
+
+        let callers = APPLICATIONS.map(|node| Callers::start(&mut cluster, node, 1)).to_vec();
+        let registered = vec![Instances::new(); services];
+        Self { cluster, network: Network::Intact, callers, registered, rng }
+    }
+
+    /// Makes the catalogs equal to these instances of each service. `None` leaves a service as it is.
+    pub(super) fn register<'a>(&mut self, services: impl Iterator<Item = Option<&'a Instances>>) {
+        let mut writes: [Vec<Operation>; DATACENTERS] = Default::default();
+        for (service, instances) in services.enumerate() {
+            let Some(instances) = instances else { continue };
+            let before = std::mem::replace(&mut self.registered[service], instances.clone());
+            for (number, old) in before.iter().filter(|(it, _)| !instances.contains_key(it)) {
+                let node = node_name(service, *number).into();
+                let removal = Deregistration { node, target: DeregistrationTarget::Node };
+                writes[old.dc].push(Operation::Write(RecordWrite::Deregister(removal)));
+            }
+            for (number, new) in instances.iter().filter(|(it, new)| before.get(it) != Some(new)) {
+                let registration = Arc::new(registration(service, *number, new));
+                writes[new.dc].push(Operation::Write(RecordWrite::Register(registration)));
+            }
+        }
+        for (dc, operations) in writes.into_iter().enumerate() {
+            self.ask_all(dc, operations);
+        }
+    }
+
+    pub(super) fn ask(&mut self, dc: usize, operation: Operation) -> Value {
+        self.ask_all(dc, vec![operation]).remove(0)
+    }
+
+    pub(super) fn ask_all(&mut self, dc: usize, operations: Vec<Operation>) -> Vec<Value> {
+        let client = self.cluster.client(APPLICATIONS[dc]).unwrap();
+        let ids = Vec::from_iter(operations.iter().map(|_| Uuid::from_u128(self.rng.random())));
+        let call = move |(operation, id)| {
+            let client = client.clone();
+            async move {
+                let request = rpc_request(id, REQUEST_TIMEOUT, operation);
+                let request = RpcRequest { consistency: Consistency::Default, ..request };
+                serde_json::from_slice(&client.call(request).await.unwrap().body).unwrap()
+            }
+        };
+        let calls = stream::iter(operations.into_iter().zip(ids)).map(call);
+        self.cluster
+            .complete(APPLICATIONS[dc], calls.buffered(PARALLEL_REQUESTS).collect())
+            .unwrap()
+    }
+
+    /// Returns what the callers in a datacenter get for each of these services.
+    pub(super) fn look_up(
+        &mut self,
+        dc: usize,
+        lookups: &[(usize, Selection)],
+    ) -> Vec<Vec<Answered>> {
+        let answered = |row: &Value| Answered {
+            number: row["Node"]["Node"]
+                .as_str()
+                .unwrap()
+                .rsplit_once('-')
+                .unwrap()
+                .1
+                .parse()
+                .unwrap(),
+            weight: row["Service"]["Weights"]["Passing"].as_f64().unwrap(),
+        };
+        let answers = self.get(dc, "/v1/health/service", lookups).into_iter();
+        answers
+            .map(|(status, body)| {
+                let rows = serde_json::from_str::<Vec<Value>>(&body);
+                rows.unwrap_or_else(|_| panic!("{status}: {body}")).iter().map(answered).collect()
+            })
+            .collect()
+    }
+
+    /// Returns whether the health URL of each of these services says 200 in a datacenter.
+    pub(super) fn serves(&mut self, dc: usize, lookups: &[(usize, Selection)]) -> Vec<bool> {
+        let answers = self.get(dc, "/v1/federation/serves", lookups).into_iter();
+        answers.map(|(status, _)| status == 200).collect()
+    }
+
+    /// Returns the status of all services as a datacenter reports it, with the forecast for the loss of another one.
+    pub(super) fn explain(&mut self, by: usize, lost: Option<usize>) -> Value {
+        let explain = FailoverExplain {
+            service: None,
+            lost: lost.into_iter().map(datacenter_name).collect(),
+            overload_percent: operation::OVERLOAD_PERCENT,
+            scope: operation::FederationScope::Federation,
+            is_complete: false,
+        };
+        self.ask(by, Operation::FailoverExplain(explain))
+    }
+
+    /// Returns the datacenters in which a service counts for the alert `CausewayServicesFailedOver`.
+    pub(super) fn alerts(&self, service: usize) -> Vec<usize> {
+        let name = service_name(service).into();
+        let is_counted = |dc: &usize| {
+            let state = self.cluster.state(SERVERS[*dc][0]);
+            state.is_some_and(|it| it.failovers().get(&name).is_some_and(|it| it.is_failover()))
+        };
+        (0..DATACENTERS).filter(is_counted).collect()
+    }
+
+    pub(super) fn servers(dc: usize) -> &'static [usize] {
+        SERVERS[dc]
+    }
+
+    /// Restores the network, and then isolates a datacenter or switches its servers off.
+    pub(super) fn set_network(&mut self, network: Network) {
+        self.cluster.network.links().heal_all();
+        if let Network::Off(dc) = self.network {
+            SERVERS[dc].iter().for_each(|server| self.cluster.start(*server));
+            self.cluster.run(SETTLING_TIME);
+            self.callers[dc] = Callers::start(&mut self.cluster, APPLICATIONS[dc], 1);
+        }
+
+        match network {
+            Network::Intact => {}
+            Network::Off(dc) => SERVERS[dc].iter().for_each(|server| self.cluster.crash(*server)),
+            Network::Isolated(dc) => {
+                let hosts = |is_inside: bool| {
+                    let nodes = 0..self.cluster.len();
+                    let name = datacenter_name(dc);
+                    let nodes =
+                        nodes.filter(|it| (*self.cluster.datacenter(*it) == name) == is_inside);
+                    Vec::from_iter(nodes.map(|node| self.cluster.host(node)))
+                };
+                self.cluster.network.links().cut(&hosts(true), &hosts(false));
+            }
+        }
+        self.network = network;
+    }
+
+    fn get(
+        &mut self,
+        dc: usize,
+        route: &str,
+        lookups: &[(usize, Selection)],
+    ) -> Vec<(u16, String)> {
+        let request = |(service, selection): &(usize, Selection)| {
+            let parameter = match selection {
+                Selection::All => ("passing", ""),
+                Selection::Tag => ("tag", "wanted"),
+                Selection::Subset => ("subset", "wanted"),
+            };
+            (format!("{route}/{}", service_name(*service)), parameter)
+        };
+        let requests = Vec::from_iter(lookups.iter().map(request));
+        let callers = self.callers[dc].clone();
+        let send = move |(path, parameter)| callers.clone().send(path, parameter);
+        let answers = stream::iter(requests).map(send).buffered(PARALLEL_REQUESTS);
+        self.cluster.complete(APPLICATIONS[dc], answers.collect()).unwrap()
+    }
+}
+
+fn node_name(service: usize, number: usize) -> String {
+    format!("{}-{number}", service_name(service))
+}
+
+fn registration(service: usize, number: usize, instance: &Instance) -> Registration {
+    let name = service_name(service);
+    let mut registration = Registration::default();
+    registration.node.name = node_name(service, number).into();
+    registration.node.address =
+        format!("10.{}.{service}.{}", 100 + instance.dc, number % 256).into();
+    registration.service = Some(CatalogService {
+        id: name.as_str().into(),
+        name: name.as_str().into(),
+        tags: vec![if instance.is_wanted { "wanted" } else { "other" }.into()],
+        weights: Weights { passing: instance.weight, warning: 1 },
+        ..CatalogService::default()
+    });
+
+    let is_healthy = instance.condition == Condition::Healthy;
+    registration.checks = vec![HealthCheck {
+        id: "up".into(),
+        name: "up".into(),
+        service_id: name.into(),
+        status: if is_healthy { CheckStatus::Passing } else { CheckStatus::Critical },
+        ..HealthCheck::default()
+    }];
+    registration
+}

@@ -22,30 +22,48 @@ mod verdict;
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
-use self::{day::Incident, story::Story, verdict::Violation};
+use self::{
+    day::Incident,
+    story::Story,
+    verdict::{Property, Statistics, Violation},
+};
 use super::DATACENTERS;
 
-/// With the periods, enough states for the statistics.
 const SERVICES: usize = 150;
 const PERIODS: usize = 8;
+
+/// A day has about a hundred states for each policy. If that sample misses a limit, the sum of more days decides.
+const DAYS_MAX: usize = 5;
 
 #[test]
 fn callers_are_never_worse_off() {
     for seed in seeds::of(0..1) {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let generate = |number| Story::generate(number, PERIODS, &mut rng);
-        let stories = Vec::from_iter((0..SERVICES).map(generate));
-        let incidents = incidents(&mut rng);
+        let mut statistics = Statistics::default();
+        for days in 1..=DAYS_MAX {
+            let generate = |number| Story::generate(number, PERIODS, &mut rng);
+            let stories = Vec::from_iter((0..SERVICES).map(generate));
+            let incidents = incidents(&mut rng);
 
-        let verdict = day::run(seed, &stories, &incidents);
-        println!("seed {seed}:\n{verdict}");
-        let failures = verdict.failures();
-        for violation in &failures {
-            let shortest = shrink(seed, &stories[violation.service], &incidents, violation);
-            println!("{:?}: {}\n", shortest.property, shortest.lines.join("\n  "));
+            let verdict = day::run(seed, &stories, &incidents);
+            statistics.merge(&verdict.statistics);
+            println!("seed {seed}, up to day {days}:\n{statistics}");
+
+            let is_harmful = days == DAYS_MAX && !statistics.is_harmless();
+            let mut failures = verdict.examples();
+            failures.retain(|it| it.property != Property::NoHarm || is_harmful);
+            for violation in &failures {
+                let shortest = shrink(seed, &stories[violation.service], &incidents, violation);
+                println!("{:?}: {}\n", shortest.property, shortest.lines.join("\n  "));
+            }
+            assert!(failures.is_empty(), "the judge has found the stories above");
+
+            if statistics.is_harmless() && statistics.is_useful() {
+                break;
+            }
         }
-        assert!(failures.is_empty(), "the judge has found the stories above");
-        assert!(verdict.is_useful(), "by_capacity serves too few requests");
+        assert!(statistics.is_harmless(), "too many states are harmed");
+        assert!(statistics.is_useful(), "by_capacity serves too few requests");
     }
 }
 

@@ -17,7 +17,7 @@ use super::{
     federation::{Federation, service_name},
     story::{Policy, Selection, Story},
     truth::{Condition, Instances, Network, PHASES, Routing, Truth},
-    verdict::{Property, Verdict, Violation},
+    verdict::{Property, Totals, Verdict, Violation},
 };
 use crate::{
     failover::datacenter_name,
@@ -148,12 +148,14 @@ impl Day {
             && rows.any(|row| row["Overload"].is_object() && row["Overload"]["Avoided"] != true);
         let is_harmed = outcome.busiest > (HARM_FACTOR * simplest.busiest).max(1.0) && !is_ordered;
 
-        let totals = self.verdict.totals.entry(truth.story.policy).or_default();
-        totals.states += 1.0;
-        totals.harmed += f64::from(is_harmed);
-        totals.served += outcome.served;
-        totals.served_by_simplest += simplest.served;
-        totals.served_by_best += truth.outcome(&truth.best(network), network).served;
+        let totals = Totals {
+            states: 1.0,
+            harmed: f64::from(is_harmed),
+            served: outcome.served,
+            served_by_simplest: simplest.served,
+            served_by_best: truth.outcome(&truth.best(network), network).served,
+        };
+        self.verdict.statistics.add(truth.story.policy, totals);
         if is_harmed {
             let factor = outcome.busiest / simplest.busiest;
             let text = format!("{routing:.2?} is {factor:.1} times as busy as the simplest rule");

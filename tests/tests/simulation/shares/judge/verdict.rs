@@ -38,35 +38,57 @@ pub(super) struct Totals {
     pub(super) served_by_best: f64,
 }
 
+/// The totals of each policy.
+#[derive(Debug, Default)]
+pub(super) struct Statistics(BTreeMap<Policy, Totals>);
+
 #[derive(Debug, Default)]
 pub(super) struct Verdict {
     pub(super) violations: Vec<Violation>,
-    pub(super) totals: BTreeMap<Policy, Totals>,
+    pub(super) statistics: Statistics,
 }
 
 impl Verdict {
-    /// Returns the first violation of each property that the day has failed.
-    pub(super) fn failures(&self) -> Vec<&Violation> {
-        let sum = |of: fn(&Totals) -> f64| self.totals.values().map(of).sum::<f64>();
-        let is_harmless = sum(|it| it.harmed) <= HARMED_MAX * sum(|it| it.states);
+    /// Returns the first violation of each property.
+    pub(super) fn examples(&self) -> Vec<&Violation> {
         let mut first = BTreeMap::new();
         for violation in &self.violations {
-            if violation.property != Property::NoHarm || !is_harmless {
-                first.entry(violation.property).or_insert(violation);
-            }
+            first.entry(violation.property).or_insert(violation);
         }
         first.into_values().collect()
     }
+}
+
+impl Statistics {
+    pub(super) fn add(&mut self, policy: Policy, more: Totals) {
+        let totals = self.0.entry(policy).or_default();
+        totals.states += more.states;
+        totals.harmed += more.harmed;
+        totals.served += more.served;
+        totals.served_by_simplest += more.served_by_simplest;
+        totals.served_by_best += more.served_by_best;
+    }
+
+    pub(super) fn merge(&mut self, other: &Self) {
+        for (policy, totals) in &other.0 {
+            self.add(*policy, *totals);
+        }
+    }
+
+    pub(super) fn is_harmless(&self) -> bool {
+        let sum = |of: fn(&Totals) -> f64| self.0.values().map(of).sum::<f64>();
+        sum(|it| it.harmed) <= HARMED_MAX * sum(|it| it.states)
+    }
 
     pub(super) fn is_useful(&self) -> bool {
-        let totals = self.totals[&Policy::ByCapacity];
+        let totals = self.0[&Policy::ByCapacity];
         totals.served_by_best - totals.served <= UNSERVED_MAX * totals.states
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for Statistics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (policy, totals) in &self.totals {
+        for (policy, totals) in &self.0 {
             let Totals { states, harmed, served, served_by_simplest, served_by_best } = totals;
             let percent = |sum: &f64| format!("{:.1} %", 100.0 * sum / states);
             writeln!(

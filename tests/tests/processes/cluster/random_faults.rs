@@ -9,7 +9,11 @@ use std::{collections::BTreeSet, time::Duration};
 use api::rpc::session::TTL_MIN;
 use tests::{
     fault_schedule::{ActiveFaults, FaultSchedule, FaultType, ScheduleConfig},
-    harness::cluster::{Cluster, DatacenterSpec},
+    harness::{
+        cluster::{Cluster, DatacenterSpec},
+        timeouts::RECOVERY,
+        until,
+    },
     locks::{http::HttpLocks, workload::LockWorkload},
     workload::Workload,
 };
@@ -131,10 +135,12 @@ async fn run_schedule(seed: u64, servers: u8) {
     );
     let last = faulted.cluster.agents.last().unwrap();
     workload.finish(last).await;
+    // A lock whose answer was lost stays with its session for up to twice the TTL after the last election.
+    let has_acquired = async || (locks.acquired() > 0).then_some(()).ok_or("none has".to_owned());
+    until(RECOVERY, "a client acquires a lock", has_acquired).await;
     locks.stop();
     lock_clients.join_all().await;
     locks.check();
-    assert!(locks.acquired() > 0, "no client acquired a lock");
 }
 
 fn run_seeds(seeds: std::ops::Range<u64>, servers: u8) {

@@ -159,8 +159,8 @@ impl<'a> Targets<'a> {
         Ok((all.healthy.saturating_sub(count.healthy), all.total.saturating_sub(count.total)))
     }
 
-    /// Returns the stored ceiling of a target. Until the leader follows a scope, its lookups also stay away from a target
-    /// that those of the whole service have left, unless only other instances are missing there.
+    /// Returns the stored ceiling of a target. A tag or subset that has no records yet uses the stored ceiling of the
+    /// whole service if that is 0 or rising, unless all unhealthy instances are outside the tag or subset.
     fn stored(
         &self,
         target: &FailoverTarget,

@@ -176,7 +176,7 @@ pub fn plan(
             target(home, &step, resolver)
         });
         let mut policy = failover.policy.clone();
-        // The sizes in the section for all subsets are those of the default subset.
+        // `NormalSize` in the failover section `*` only applies to the default subset.
         let shares_section = |resolver: &ServiceResolver| {
             let other =
                 requested.subset.as_ref().filter(|it| resolver.default_subset.as_ref() != Some(it));

@@ -54,8 +54,8 @@ pub(super) fn first(count: InstanceCount, failed: u64) -> TargetSize {
     TargetSize { healthy, unhealthy, newest: count.newest, failed, ..TargetSize::default() }
 }
 
-/// Returns the size after the instances have changed to `count`. `new` counts those of them that were registered after
-/// `before` was observed.
+/// Returns the updated size of a target. `count` has all current instances, and `new` only the instances that were
+/// registered after `before` was observed.
 ///
 /// The numbers tell what has happened to the earlier instances. If four fewer are healthy and one fewer is registered,
 /// one has left while passing, and three have failed.

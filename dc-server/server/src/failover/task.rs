@@ -257,7 +257,7 @@ impl FailoverRecorder {
 }
 
 impl RecordChanges {
-    /// Writes the ceilings first: a scope inherits those of its service until the sizes list it.
+    /// Writes ceilings before sizes: a tag or subset uses the ceilings of its whole service until its size is stored.
     pub(super) async fn write(&self, raft: &Raft) -> Result<(), RpcError> {
         let failovers = batches(&self.failovers, |record| record.ceilings.len());
         let failovers = failovers.map(|services| WriteOp::SetFailovers { services });

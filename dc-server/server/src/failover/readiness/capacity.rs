@@ -102,7 +102,7 @@ fn receivers<'a>(facts: &ReadinessFacts<'a>, service: &'a ServiceReport) -> Vec<
         };
         let lookup = &*caller.answers.lookup;
         let is_selection = !lookup.is_empty() || selects_part(facts, &caller.answers, groups);
-        // A service that redirects to all instances of another one is covered by the finding about that one.
+        // A redirect to a whole service needs no finding of its own: the destination service is checked itself.
         let moving =
             if is_selection { Some(selected_capacity(&caller.answers, facts.dc)) } else { here };
         let Some(moving) = moving else { continue };

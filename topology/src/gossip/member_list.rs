@@ -36,7 +36,7 @@ use crate::{
 use super::{
     ClusterConflict, GossipEvent, JoinRejection, MemberPresence,
     config::PoolScope,
-    identity::SwimIdentity,
+    identity::{SwimIdentity, is_same_process},
     record::{LeaveState, MemberRecord, RecordHeader, Stamp},
     removal::DatacenterRemovals,
 };
@@ -294,6 +294,28 @@ impl MemberList {
         self.peers.get(&addr).is_some_and(|peer| peer.active)
     }
 
+    /// Tells whether SWIM knows a later process at the address of `process`. Responses from the
+    /// address then say nothing about the node of `process`, which may have moved.
+    fn is_replaced(&self, process: SwimIdentity) -> bool {
+        self.peers.get(&process.addr).is_some_and(|peer| {
+            peer.boot > process.boot && !is_same_process(peer.boot, process.boot)
+        })
+    }
+
+    /// Tells whether the process that wrote a record responds, and not merely its address.
+    fn is_running(&self, record: &MemberRecord) -> bool {
+        self.responds(record.profile.addr) && !self.is_replaced(record.identity())
+    }
+
+    /// Tells whether a member keeps its name and node ID against other nodes, because its process
+    /// responds. The status alone is not enough: a member is also listed as alive between the start
+    /// of another node at its address and the arrival of that node's record.
+    fn is_in_use(&self, entry: &MemberEntry) -> bool {
+        let process = SwimIdentity { addr: entry.member.profile.addr, boot: entry.stamp.boot };
+        matches!(entry.member.status, MemberStatus::Alive | MemberStatus::Leaving)
+            && !self.is_replaced(process)
+    }
+
     /// Returns the record of the member at an address, with the highest known boot number: SWIM may
     /// know a newer one than the record.
     pub(crate) fn latest(&self, addr: SocketAddr) -> Option<MemberRecord> {
@@ -325,7 +347,13 @@ impl MemberList {
     pub(crate) fn set_liveness(&mut self, identity: SwimIdentity, active: bool) -> Option<String> {
         let SwimIdentity { addr, boot } = identity;
         self.peers.insert(addr, PeerLiveness { boot, active });
-        let owner = self.owners.get(&addr).cloned();
+        self.update_unknown(addr);
+        self.owners.get(&addr).cloned()
+    }
+
+    /// Decides whether to ask an address for its record.
+    fn update_unknown(&mut self, addr: SocketAddr) {
+        let Some(PeerLiveness { boot, active }) = self.peer(addr) else { return };
         let is_rejected =
             self.rejected.contains(&addr) || self.cluster_conflicts.contains_key(&addr);
         // A restarted server is asked for its new record: gossip may miss this node, and the next
@@ -338,7 +366,6 @@ impl MemberList {
         } else {
             self.unknown.remove(&addr);
         }
-        owner
     }
 
     /// Merges a record, unless it is old, is about this node, or its node is rejected or conflicts
@@ -381,8 +408,8 @@ impl MemberList {
     ) -> Option<RecordOutcome> {
         let is_own = key == self.own_key;
         if !is_own && self.replaces(known, record) {
-            // The known member is a silent copy at another address, so the boot numbers of the two
-            // can't be compared.
+            // The known member may be a copy that ran on another machine, so the boot numbers of
+            // the two can't be compared.
             return None;
         }
         if record.stamp <= known.stamp {
@@ -413,9 +440,7 @@ impl MemberList {
             // node whose clock was ahead, and must be refuted.
             return self.is_me(known).then_some(RecordOutcome::Own);
         }
-        let holder_answers =
-            matches!(known.member.status, MemberStatus::Alive | MemberStatus::Leaving);
-        match (holder_answers, self.answers_elsewhere(known, record)) {
+        match (self.is_in_use(known), self.answers_elsewhere(known, record)) {
             (true, true) => Some(RecordOutcome::Rejected(known.conflict(record))),
             (true, false) => Some(RecordOutcome::Stale),
             // The known member may have been marked as failed by mistake. The new node is asked
@@ -443,8 +468,7 @@ impl MemberList {
 
     /// Tells whether the member of a record responds at another address than the known one.
     fn answers_elsewhere(&self, known: &MemberEntry, record: &MemberRecord) -> bool {
-        let addr = record.profile.addr;
-        addr != known.member.profile.addr && self.responds(addr)
+        record.profile.addr != known.member.profile.addr && self.is_running(record)
     }
 
     /// Returns why the node of a record does not belong in this pool, whatever the other members
@@ -484,6 +508,7 @@ impl MemberList {
                     && self.owners.get(&former).is_some_and(|owner| owner == key)
                 {
                     self.owners.remove(&former);
+                    self.update_unknown(former);
                 }
             }
             None => {

@@ -50,9 +50,7 @@ impl MemberList {
         let profile = &node.profile;
         let by_name = self.entries.get(&self.scope.key(profile));
         let is_other = |entry: &&MemberEntry| {
-            let answers =
-                matches!(entry.member.status, MemberStatus::Alive | MemberStatus::Leaving);
-            answers && entry.member.profile.addr != profile.addr
+            self.is_in_use(entry) && entry.member.profile.addr != profile.addr
         };
         by_name.into_iter().chain(self.by_id(profile.id)).find(is_other)
     }
@@ -75,7 +73,7 @@ impl MemberList {
             return None;
         }
         let holder = self.duplicate_of(record)?;
-        if self.responds(record.profile.addr) {
+        if self.is_running(record) {
             Some(RecordOutcome::Rejected(holder.conflict(record)))
         } else if self.is_own(record) {
             // A record about a previous address of this node passes, so that it can be refuted.
@@ -92,7 +90,7 @@ impl MemberList {
     pub(crate) fn drop_duplicates(&mut self, record: &MemberRecord) -> Vec<DroppedMember> {
         let mut dropped = Vec::new();
         while self.scope == PoolScope::Lan
-            && self.responds(record.profile.addr)
+            && self.is_running(record)
             && let Some(holder) = self.duplicate_of(record)
             && holder.is_preceded_by(record)
         {
@@ -106,15 +104,12 @@ impl MemberList {
         dropped
     }
 
-    /// Tells whether the node of a record takes over the name of a failed or left member of the LAN
-    /// pool, because it responds at another address.
+    /// Tells whether the node of a record takes over the name of a member of the LAN pool,
+    /// because the member's process has ended and the node responds at another address.
     pub(super) fn replaces(&self, known: &MemberEntry, record: &MemberRecord) -> bool {
-        let is_silent = matches!(known.member.status, MemberStatus::Failed | MemberStatus::Left);
-        let is_elsewhere = known.member.profile.addr != record.profile.addr;
         self.scope == PoolScope::Lan
-            && is_silent
-            && is_elsewhere
-            && self.responds(record.profile.addr)
+            && !self.is_in_use(known)
+            && self.answers_elsewhere(known, record)
     }
 }
 

@@ -64,12 +64,10 @@ impl MemberList {
     }
 
     /// Forgets which addresses were rejected, because a name may have become free or a removal may
-    /// have been lifted. Those that respond and have no member are later asked for their records.
+    /// have been lifted. The addresses are then asked for their records like any other.
     pub(super) fn retry_rejected(&mut self) {
         for addr in std::mem::take(&mut self.rejected) {
-            if self.responds(addr) && !self.owners.contains_key(&addr) {
-                self.unknown.insert(addr);
-            }
+            self.update_unknown(addr);
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Admission to the LAN pool: certificates, duplicate names and duplicate node IDs.
 
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
+
 use super::{
     addr,
     network::{GossipNetwork, profile, secs},
@@ -249,5 +251,35 @@ fn a_rebuilt_server_replaces_the_former_one_although_its_clock_is_behind() {
                 "{at}, seed {seed}"
             );
         }
+    }
+}
+
+#[test]
+fn nodes_that_swap_their_addresses_are_not_taken_for_duplicates() {
+    for seed in seeds::of(0..30) {
+        let mut net = GossipNetwork::lan(seed, 4, 2);
+        wait_until_converged(&mut net, 10.0);
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let (other, number) = [("s2", 2), ("c0", 4)][rng.random_range(0..2)];
+
+        net.kill(addr(0));
+        net.kill(addr(number));
+        join(&mut net, copied_profile("s0", 0, number));
+        join(&mut net, copied_profile(other, number, 0));
+        // Short partitions let the members learn the news in any order.
+        for _ in 0..rng.random_range(0..3) {
+            net.partition((0..6).filter(|_| rng.random_bool(0.3)).map(addr));
+            net.run(secs(rng.random_range(0.0..5.0)));
+            net.heal();
+            net.run(secs(rng.random_range(0.0..2.0)));
+        }
+
+        let has_swapped = |net: &GossipNetwork| {
+            all_see_at(net, "s0", number, &[]) && all_see_at(net, other, 0, &[])
+        };
+        // A member that gossip has missed needs a pull.
+        net.wait_for(secs(60.0), has_swapped);
+        net.run(secs(40.0));
+        assert!(has_swapped(&net), "{}", net.table());
     }
 }

@@ -93,10 +93,6 @@ type OpenRaft = openraft::Raft<TypeConfig, StateMachine>;
 /// Maximum number of entries in a message. [`network::APPEND_LEN_MAX`] limits their size.
 const APPEND_ENTRIES_MAX: u64 = 1024;
 
-/// The time limit that openraft suggests for the transfer of a snapshot. The network ignores it,
-/// and limits the time for each chunk instead.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
-
 /// How long a newly elected leader retries a read or a write while it has not reached a quorum yet.
 /// Reaching one usually takes a few milliseconds.
 const NEW_LEADER_WAIT: Duration = Duration::from_secs(1);

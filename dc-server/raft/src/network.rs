@@ -7,6 +7,7 @@
 
 mod commits;
 pub(super) mod messages;
+mod snapshots;
 
 use std::{
     future::Future,
@@ -34,17 +35,17 @@ use tokio::time::{Duration, Instant};
 use topology::msgpack;
 use tracing::warn;
 
-use self::messages::{AppendResponse, VoteMessage};
+use self::{
+    messages::{AppendResponse, VoteMessage},
+    snapshots::SnapshotTransfer,
+};
 use super::{
     disk::{entry_size, size_limit},
     election_pace::ElectionPace,
     freshness::StateFreshness,
     known_commit::KnownCommit,
     protocol::{LogEntry, LogId, RaftNode, TypeConfig, Vote},
-    snapshot::{
-        SnapshotFile, SnapshotStore, StoredSnapshot,
-        receive::{ChunkResponse, SnapshotChunk},
-    },
+    snapshot::{SnapshotFile, SnapshotStore, StoredSnapshot},
     status::is_confirmed_leader,
     timing::RaftTiming,
 };
@@ -71,14 +72,6 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Additional time for each KiB that a follower has to receive and to store.
 const TIME_PER_KIB: Duration = Duration::from_millis(1);
-
-/// Time limit for the response to a chunk of a snapshot. [`processing_time`] of the whole file is
-/// added, because the last chunk is only answered after the snapshot has been checked and
-/// installed.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Delay before a chunk is sent again to a follower that is busy with another one.
-const BUSY_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Why a message got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -211,6 +204,7 @@ pub struct PeerConnection {
     network: RaftNetwork,
     id: u64,
     peer: RaftNode,
+    transfer: Option<SnapshotTransfer>,
 }
 
 /// openraft's message, with additional fields for the freshness of the followers' state
@@ -269,7 +263,7 @@ impl RaftNetworkFactory<TypeConfig> for RaftNetwork {
     type Network = PeerConnection;
 
     async fn new_client(&mut self, target: u64, node: &RaftNode) -> PeerConnection {
-        PeerConnection { network: self.clone(), id: target, peer: node.clone() }
+        PeerConnection { network: self.clone(), id: target, peer: node.clone(), transfer: None }
     }
 }
 
@@ -306,34 +300,6 @@ impl PeerConnection {
             return Err(unreachable_at(&self.peer, "this server lacks committed entries").into());
         }
         Ok(self.call(kind, &VoteMessage::from(rpc), STORE_TIMEOUT).await?)
-    }
-
-    async fn send_snapshot(
-        &self,
-        vote: Vote,
-        snapshot: StoredSnapshot,
-    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let StoredSnapshot { meta, snapshot: file } = snapshot;
-        let timeout = CHUNK_TIMEOUT + processing_time(file.len);
-        let mut offset = 0;
-        let mut data = Bytes::new();
-        loop {
-            let crc = crc32fast::hash(&data);
-            let chunk =
-                SnapshotChunk { vote, meta: meta.clone(), len: file.len, offset, data, crc };
-            match self.call(SNAPSHOT, &chunk, timeout).await? {
-                ChunkResponse::Done(vote) => return Ok(SnapshotResponse::new(vote)),
-                ChunkResponse::GoOn(next) => offset = next,
-                ChunkResponse::Busy => tokio::time::sleep(BUSY_RETRY_DELAY).await,
-            }
-            let len_max = super::snapshot::CHUNK_LEN;
-            let read = self.network.store.disk().read(&file.name, offset, len_max).await;
-            data = read.map_err(|error| unreachable_at(&self.peer, error))?;
-            if data.is_empty() {
-                let reason = "the snapshot file is shorter than expected";
-                return Err(unreachable_at(&self.peer, reason).into());
-            }
-        }
     }
 }
 
@@ -406,12 +372,12 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         vote: Vote,
         snapshot: StoredSnapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),
-            sent = self.send_snapshot(vote, snapshot) => sent,
+            sent = self.transfer_snapshot(vote, snapshot, option) => Ok(SnapshotResponse::new(sent?)),
         }
     }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use openraft::SnapshotPolicy;
 
-use super::{APPEND_ENTRIES_MAX, SNAPSHOT_TIMEOUT, StartError};
+use super::{APPEND_ENTRIES_MAX, StartError};
 
 /// The leader lease is shorter than the follower lease by one part in this number: 570 ms instead
 /// of 600 ms. This tolerates two clocks whose speeds differ by 5 %, which is a hundred times the
@@ -85,7 +85,6 @@ impl RaftTiming {
             enable_leader_restore: Some(false),
             // A follower that returns with an older disk gets the entries again. See `known_commit`.
             allow_log_reversion: Some(true),
-            install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
             // The module `compaction` decides when to write snapshots and to purge the log.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,

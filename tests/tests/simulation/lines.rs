@@ -231,6 +231,43 @@ fn a_long_answer_crosses_a_thin_line_once_and_lets_short_ones_pass() {
 }
 
 #[test]
+fn a_snapshot_crosses_a_thin_line_although_the_quorum_depends_on_it() {
+    for seed in seeds::of(1..2) {
+        let no_workload = Arc::new(|_, _, _: Arc<dyn RpcClient>, _| Box::pin(async {}) as _);
+        let mut cluster = SimulatedCluster::new(super::credentials(), 3, 0, seed, no_workload);
+        cluster.settings.snapshot_entries = 10;
+        cluster.apply_faults(&ActiveFaults::default());
+        cluster.run_until(30 * SECOND, "all servers vote", |cluster| {
+            cluster.leader().and_then(|it| cluster.voters(it)).is_some_and(|it| it.len() == 3)
+        });
+        let leader = cluster.leader().unwrap();
+        let away = (leader + 1) % 3;
+        let mut random = SmallRng::seed_from_u64(seed);
+        let mut put = |key: String, len: usize| {
+            let value = (0..len).map(|_| random.random::<u8>()).collect();
+            Operation::Write(RecordWrite::KvPut { key, value, flags: 0, cas: None })
+        };
+
+        cluster.crash(away);
+        for number in 0..70 {
+            let len = if number < 6 { 400_000 } else { 1 };
+            cluster.request(leader, put(format!("key/{number}"), len)).unwrap();
+        }
+        cluster.crash((leader + 2) % 3);
+        // A chunk takes five seconds, and heartbeats wait behind it.
+        let line = Link { bandwidth: Some(200_000), queue: 3 * SECOND, ..Link::WAN };
+        cluster.network.links().set(&[cluster.host(leader)], &[cluster.host(away)], line);
+        cluster.start(away);
+
+        cluster.run_until(90 * SECOND, "the server has caught up", |cluster| {
+            cluster.state(away).is_some_and(|state| state.kv().get("key/69").is_some())
+        });
+        cluster.run(10 * SECOND);
+        cluster.request(leader, put("after".to_owned(), 1)).unwrap();
+    }
+}
+
+#[test]
 fn a_client_agent_loses_no_time_when_its_nat_port_changes() {
     const AGENT: usize = 1;
     let no_workload = Arc::new(|_, _, _: Arc<dyn RpcClient>, _| Box::pin(async {}) as _);

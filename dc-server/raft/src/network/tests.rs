@@ -15,6 +15,7 @@ use super::*;
 use crate::{
     disk::MemoryDisk,
     protocol::{LeaderId, LogEntry, LogId, Membership, SnapshotMeta},
+    snapshot::receive::{ChunkResponse, SnapshotChunk},
 };
 
 /// Records the messages that are sent, and never responds.

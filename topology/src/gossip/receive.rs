@@ -347,11 +347,15 @@ impl GossipEngine {
     }
 
     /// Merges the record and the time of reaping of one entry of a full state, but not its SWIM
-    /// state. Skips a member that has been silent for `reap_after`. `rebroadcast` spreads a new
-    /// record.
+    /// state. Skips a member that has been silent for `reap_after`, unless its datacenter is lost.
+    /// `rebroadcast` spreads a new record.
     fn merge_entry(&mut self, entry: StateEntry, rebroadcast: bool, out: &mut Vec<GossipOutput>) {
         let silent = entry.silent_secs.map(Duration::from_secs);
-        if silent.is_some_and(|silent| silent >= self.config.reap_after) {
+        let is_lost = || {
+            entry.record.stamp.leave_state == LeaveState::Stays
+                && self.member_list.live_datacenters().all(|dc| *dc != entry.record.profile.dc)
+        };
+        if silent.is_some_and(|silent| silent >= self.config.reap_after) && !is_lost() {
             return;
         }
         if !self.member_list.has_record(&entry.record) {

@@ -40,6 +40,29 @@ fn have_removed_dc3(net: &GossipNetwork, numbers: std::ops::Range<u16>) -> bool 
 }
 
 #[test]
+fn a_lost_datacenter_is_not_reaped_until_it_returns() {
+    let mut net =
+        GossipNetwork::new(GossipConfig { reap_after: secs(30.0), ..GossipConfig::wan() }, 1);
+    (0..6).for_each(|number| boot(&mut net, number));
+    net.wait_for(secs(60.0), GossipNetwork::has_converged);
+    [3, 4, 5].into_iter().for_each(|number| net.kill(addr(number)));
+    net.run(secs(300.0));
+    assert_eq!(net.status(addr(0), "s3.dc2"), None, "dc2 has a live server");
+
+    boot(&mut net, 1);
+    net.run(secs(300.0));
+    assert!(net.all_see("s5.dc3", MemberStatus::Failed), "{}", net.table());
+
+    boot(&mut net, 4);
+    net.run(secs(300.0));
+    assert!(
+        net.addrs().into_iter().all(|at| net.status(at, "s5.dc3").is_none()),
+        "{}",
+        net.table()
+    );
+}
+
+#[test]
 fn a_removed_datacenter_disappears_everywhere_within_seconds() {
     for seed in seeds::of(1..6) {
         let mut net = three_datacenters(seed);

@@ -19,6 +19,7 @@ mod lan_pool;
 mod lines;
 mod locks;
 mod mesh_rules;
+mod mirrors;
 mod operators;
 mod primary;
 mod random_faults;

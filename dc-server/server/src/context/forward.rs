@@ -159,7 +159,33 @@ impl Context {
         join_all(peers.map(ask)).await
     }
 
-    async fn ask_peer(
+    /// Returns the other servers of this datacenter that are alive.
+    pub(crate) fn live_peers(&self) -> Vec<MemberProfile> {
+        let members = self.pool.members();
+        let me = self.raft.id();
+        let alive = members.iter().filter(|member| member.is_alive()).map(|member| &member.profile);
+        alive.filter(|it| it.role == NodeRole::Server && it.id.raft_id() != me).cloned().collect()
+    }
+
+    /// Forwards a read to another datacenter. If this server has no route there, lets the other
+    /// servers of this datacenter try.
+    pub(crate) async fn forward_by_any_server(
+        &self,
+        request: &RpcRequest,
+        dc: Datacenter,
+    ) -> Result<Answer, RpcError> {
+        let result = self.forward(request, dc).await;
+        if let Err(RpcError::NoServer { .. } | RpcError::NoPath { .. }) = result {
+            for peer in self.live_peers() {
+                if let Ok(answer) = self.ask_peer(&peer, request).await {
+                    return Ok(answer);
+                }
+            }
+        }
+        result
+    }
+
+    pub(crate) async fn ask_peer(
         &self,
         peer: &MemberProfile,
         request: &RpcRequest,

@@ -17,6 +17,8 @@ pub mod rebuilt;
 pub mod replica;
 pub mod task;
 
+mod source;
+
 use std::{
     collections::BTreeMap,
     sync::{
@@ -51,6 +53,10 @@ use crate::query::{
 /// The tag in the WAN pool of servers that maintain mirrors.
 pub const MIRRORS_TAG: &str = "mirrors";
 
+/// What [`Mirror::time_of`] returns for the start of this server. A mirror that is copied from
+/// another server can be much older than this process.
+const START_TIME: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MirrorSettings {
     /// Prefixes of the mirrored keys (`federation.mirror_kv`). None is below another one.
@@ -62,7 +68,7 @@ pub struct MirrorSettings {
 #[derive(Debug, Clone)]
 pub struct Mirrors {
     pub(crate) settings: Arc<MirrorSettings>,
-    pub(crate) start: Instant,
+    start: Instant,
     mirrors: Arc<ArcSwap<BTreeMap<Datacenter, Arc<Mirror>>>>,
 }
 
@@ -72,16 +78,19 @@ pub struct Mirror {
     view: StateView,
     answers: QueryEngine,
     pub(crate) settings: Arc<MirrorSettings>,
-    pub(crate) start: Instant,
+    start: Instant,
     opened: Instant,
-    /// When the published state was current, in microseconds after `start`, plus one. 0: nothing is
-    /// published yet.
+    /// When the published state was current ([`Mirror::time_of`]), in microseconds plus one. 0:
+    /// nothing is published yet.
     as_of_us: AtomicU64,
     /// Whether the datacenter had a leader at that time.
     has_leader: AtomicBool,
     /// Whether the mirror may contain data that the datacenter no longer has: it was rebuilt, or
     /// was lost and has not responded since.
     pub(crate) may_be_ahead: AtomicBool,
+    /// Whether this server gets the changes from the datacenter itself, and its last request
+    /// succeeded.
+    is_connected: AtomicBool,
 }
 
 impl Mirrors {
@@ -121,6 +130,7 @@ impl Mirrors {
             as_of_us: AtomicU64::new(0),
             has_leader: AtomicBool::new(false),
             may_be_ahead: AtomicBool::new(false),
+            is_connected: AtomicBool::new(false),
         });
         self.update(|mirrors| drop(mirrors.insert(dc.clone(), mirror.clone())));
         mirror
@@ -143,7 +153,12 @@ impl Mirror {
     /// Returns how long ago the published state was current; `None` if nothing is published yet.
     pub fn age(&self) -> Option<Duration> {
         let as_of = self.as_of_us.load(Ordering::Relaxed).checked_sub(1)?;
-        Some(self.start.elapsed().saturating_sub(Duration::from_micros(as_of)))
+        Some(self.time_of(Instant::now()).saturating_sub(Duration::from_micros(as_of)))
+    }
+
+    /// Converts an instant to the time in which mirrors record when they were current.
+    fn time_of(&self, instant: Instant) -> Duration {
+        START_TIME + instant.saturating_duration_since(self.start)
     }
 
     pub fn view(&self) -> &StateView {
@@ -193,8 +208,13 @@ impl Mirror {
             let message = "federation.mirror_kv differs between the servers of this datacenter";
             return Err(RpcError::Failed(message.to_owned()));
         }
+
         let age = || self.age().unwrap_or(Duration::MAX);
-        let answer = answer_feed(&self.view, &self.answers, feed, request, age).await?;
+        let (batch, age) = ReplicationBatch::wait_for_changes(&self.view, feed, request, age).await;
+        let indirect = !self.is_connected.load(Ordering::Relaxed);
+        let answer =
+            encode_feed(&self.answers, ReplicationBatch { indirect, ..batch }, age).await?;
+
         let mirrored = self.may_be_ahead.load(Ordering::Relaxed);
         Ok(Answer { meta: AnswerMeta { mirrored, ..self.mark_stale(answer.meta) }, ..answer })
     }
@@ -224,7 +244,7 @@ impl Mirror {
         }
     }
 
-    /// Records that the published state was current `as_of` after the start.
+    /// Records that the published state was current at `as_of` ([`Mirror::time_of`]).
     pub(crate) fn confirm(&self, as_of: Duration, has_leader: bool) {
         let micros = u64::try_from(as_of.as_micros()).unwrap_or(u64::MAX - 1) + 1;
         self.as_of_us.fetch_max(micros, Ordering::Relaxed);
@@ -241,9 +261,16 @@ pub async fn answer_feed(
     request: &RpcRequest,
     age: impl FnOnce() -> Duration,
 ) -> Result<Answer, RpcError> {
-    let wait = request.blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
-    let (batch, last_contact) = ReplicationBatch::wait_for_changes(view, feed, wait, age).await;
-    let meta = AnswerMeta { last_contact, ..AnswerMeta::default() };
+    let (batch, age) = ReplicationBatch::wait_for_changes(view, feed, request, age).await;
+    encode_feed(queries, batch, age).await
+}
+
+async fn encode_feed(
+    queries: &QueryEngine,
+    batch: ReplicationBatch,
+    age: Duration,
+) -> Result<Answer, RpcError> {
+    let meta = AnswerMeta { last_contact: age, ..AnswerMeta::default() };
     let len = if batch.is_last() { 0 } else { batch::PAGE_LEN };
     let body = queries.run(&Authorizer::unrestricted(), len, move || Ok(batch.encode())).await?;
     Ok(Answer { outcome: AnswerOutcome::Found, meta, body })

@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use api::{catalog::Text, rpc::FeedRequest};
+use api::{
+    catalog::Text,
+    rpc::{FeedRequest, RpcRequest},
+};
 use bytes::Bytes;
 use flate2::{Compression, read::DeflateDecoder, write::DeflateEncoder};
 use serde::{Deserialize, Serialize};
@@ -68,6 +71,10 @@ pub struct ReplicationBatch {
     /// Whether the responding server has an older state than the mirror. The batch is empty then.
     #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
     pub behind: bool,
+    /// Whether the responding server answers from a mirror, and has no working connection of its
+    /// own to the mirrored datacenter. Versions before 0.5.0 do not say that.
+    #[serde(rename = "i", default, skip_serializing_if = "std::ops::Not::not")]
+    pub indirect: bool,
     /// How long the response waited for changes. The state was still current that much later than
     /// the request.
     #[serde(rename = "w", default)]
@@ -126,15 +133,16 @@ impl ReplicationBatch {
         batch(from, newest.version(), None, diff)
     }
 
-    /// Waits for changes, at most for `wait`, and returns them with the age of the view. The age is
-    /// determined before the state is read, so the state is never older than that.
+    /// Waits for changes as long as the request permits, and returns them with the age of the view.
+    /// The age is determined before the state is read, so the state is never older than that.
     pub async fn wait_for_changes(
         view: &StateView,
         feed: &FeedRequest,
-        wait: Duration,
+        request: &RpcRequest,
         age: impl FnOnce() -> Duration,
     ) -> (Self, Duration) {
         let started = Instant::now();
+        let wait = request.blocking.map_or(Duration::ZERO, |blocking| blocking.wait);
         // After a timeout, an empty batch confirms that nothing has changed.
         let _changed = timeout_at(started + wait.min(WAIT_MAX), changed(view, feed)).await;
         let waited_ms = duration::millis(started.elapsed());

@@ -1,8 +1,8 @@
 //! The task that keeps the mirrors of all other datacenters up to date.
 //!
-//! The leader requests changes from the servers of the other datacenter, and its followers request
-//! them from the leader. So each pair of datacenters needs a single transfer over the WAN. A server
-//! without a leader, or whose leader does not respond, requests changes directly.
+//! Each mirror requests changes from one [`MirrorSource`]. A source works if it is the mirrored
+//! datacenter, or a server that is connected to that datacenter. While the usual source does not
+//! work, the task tries the others once per second.
 
 use std::{
     collections::BTreeMap,
@@ -31,6 +31,7 @@ use super::{
     batch::{BatchDecodeError, ReplicationBatch},
     rebuilt,
     replica::{BatchMismatch, BatchOutcome, Replica, WakeScope},
+    source::MirrorSource,
 };
 use crate::context::Context;
 
@@ -46,11 +47,13 @@ const PULL_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Delay after a failed request.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// How long a follower requests changes directly after its leader did not respond.
-const DIRECT_DURATION: Duration = Duration::from_secs(10);
+/// Ages are transmitted in whole milliseconds. If they were rounded down, the mirrors of a lost
+/// datacenter would become younger each time that servers ask each other.
+const AGE_ROUNDING: Duration = Duration::from_millis(1);
 
 /// If the responding server is this far behind its leader, the leader is asked instead: the nearest
-/// server may be isolated from the others.
+/// server may be isolated from the others. Local mirrors that are this far behind the replica are
+/// ignored.
 const LAG_MAX: Duration = Duration::from_secs(3);
 
 /// Updates the mirrors of all other datacenters.
@@ -71,17 +74,28 @@ struct MirrorTask {
     context: Arc<Context>,
     client: Arc<dyn RpcClient>,
     random: SmallRng,
-    /// Until when the local leader is not asked.
-    direct_until: Option<Instant>,
+    /// The source that is used because the usual one does not work.
+    fallback: Option<MirrorSource>,
+    /// Earliest time at which other sources are tried.
+    next_search: Instant,
     /// Whether the server that responded last was behind its leader.
     lagging: bool,
-    /// When the last usable response arrived, as time after the mirror's start. Everything in the
-    /// replica was current before that.
+    /// When the last usable response arrived ([`Mirror::time_of`]). Everything in the replica was
+    /// current before that.
     last_update: Duration,
+    /// When the complete state of the replica was last known to be current.
+    replica_as_of: Duration,
     /// Since when the replica has the state of a rebuilt datacenter, while the mirror still shows
     /// the previous state.
     rebuilt_since: Option<Instant>,
     metrics: MirrorMetrics,
+}
+
+/// The result of one request for changes.
+struct Pulled {
+    is_source_working: bool,
+    /// Time from the start of this request to the next one.
+    delay: Duration,
 }
 
 series! {
@@ -155,9 +169,11 @@ impl MirrorPuller {
             context: self.context.clone(),
             client: self.client.clone(),
             random: SmallRng::seed_from_u64(self.seed.wrapping_add(number)),
-            direct_until: None,
+            fallback: None,
+            next_search: Instant::now(),
             lagging: false,
             last_update: Duration::ZERO,
+            replica_as_of: Duration::ZERO,
             rebuilt_since: None,
             metrics: MirrorMetrics::resolve(dc),
         }
@@ -168,50 +184,110 @@ impl MirrorTask {
     async fn run(mut self) {
         loop {
             let started = Instant::now();
-            let delay = match self.pull(started).await {
-                Ok(BatchOutcome::More | BatchOutcome::NewCatalog) => Duration::ZERO,
-                Ok(BatchOutcome::Complete { .. }) if self.replica.is_complete() => {
-                    PULL_INTERVAL_MIN
-                }
-                Ok(
-                    BatchOutcome::Complete { .. }
-                    | BatchOutcome::Unchanged { .. }
-                    | BatchOutcome::Behind,
-                ) => HEARTBEAT,
+            let source =
+                self.fallback.clone().unwrap_or_else(|| MirrorSource::usual(&self.context));
+            let pulled = self.pull(&source, HEARTBEAT).await;
+            let is_connected = source == MirrorSource::Datacenter && pulled.is_ok();
+            self.mirror.is_connected.store(is_connected, Ordering::Relaxed);
+
+            let (works, mut delay) = match pulled {
+                Ok(pulled) => (pulled.is_source_working, pulled.delay),
                 Err(failure) => {
                     self.record_failure(&failure);
-                    RETRY_DELAY
+                    (false, RETRY_DELAY)
                 }
             };
+            if self.switch_source(&source, works).await {
+                delay = delay.min(PULL_INTERVAL_MIN);
+            }
+
             self.metrics.age.set(self.mirror.age().map_or(f64::NAN, |age| age.as_secs_f64()));
             sleep_until(started + delay).await;
         }
     }
 
-    /// Requests changes once and publishes them.
-    async fn pull(&mut self, started: Instant) -> Result<BatchOutcome, PullError> {
-        let request = self.question(started);
-        let direct = self.pulls_directly(started);
-        let Answer { meta, body, .. } = if direct {
-            self.context.forward(&request, self.dc.clone()).await?
-        } else {
-            self.client.call(request).await?
-        };
+    /// Tries the sources that are better than the `current` one: the usual source, or all others if
+    /// the current one does not work. Returns whether one of them works, and is used from now on.
+    ///
+    /// The answers of the other sources count, too: one of them may have the last known state of a
+    /// lost datacenter.
+    async fn switch_source(&mut self, current: &MirrorSource, works: bool) -> bool {
+        let usual = MirrorSource::usual(&self.context);
+        if !works || *current == usual {
+            self.fallback = None;
+        }
+        if (works && self.fallback.is_none()) || Instant::now() < self.next_search {
+            return false;
+        }
+
+        self.next_search = Instant::now() + RETRY_DELAY;
+        let candidates = if works { vec![usual.clone()] } else { MirrorSource::all(&self.context) };
+        for source in candidates.into_iter().filter(|source| source != current) {
+            let pulled = self.pull(&source, Duration::ZERO).await;
+            if pulled.is_ok_and(|pulled| pulled.is_source_working) {
+                debug!(dc = %self.dc, ?source, "mirror uses another source");
+                self.fallback = (source != usual).then_some(source);
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Requests changes once and publishes them. A complete replica waits up to `wait` for changes.
+    async fn pull(&mut self, source: &MirrorSource, wait: Duration) -> Result<Pulled, PullError> {
+        let started = Instant::now();
+        let direct = *source == MirrorSource::Datacenter;
+        let request = self.question(started, wait);
+        let Answer { meta, body, .. } =
+            source.ask(&self.context, &*self.client, &self.dc, request).await?;
         self.metrics.batches.increment(1);
         self.metrics.bytes.increment(body.len() as u64);
         let batch = ReplicationBatch::decode(&body)?;
+
         // The response was current when it was sent, minus the age that the server reports. It was
         // sent after the request and the wait.
         let waited = Duration::from_millis(batch.waited_ms).min(started.elapsed());
-        let answered = started + waited;
-        let as_of = answered.saturating_duration_since(self.mirror.start);
-        let as_of = as_of.saturating_sub(meta.last_contact);
-        let has_leader = meta.known_leader.unwrap_or_default();
+        let age = meta.last_contact.saturating_add(AGE_ROUNDING);
+        let as_of = self.mirror.time_of(started + waited).saturating_sub(age);
+        let is_connected = !batch.indirect;
         if !direct {
-            self.mirror.may_be_ahead.store(meta.mirrored, Ordering::Relaxed);
+            // Versions can't be compared across a restore or a rebuild, but times can.
+            if as_of + LAG_MAX < self.replica_as_of {
+                return Ok(Pulled { is_source_working: is_connected, delay: HEARTBEAT });
+            }
+            if is_connected || meta.mirrored {
+                self.mirror.may_be_ahead.store(meta.mirrored, Ordering::Relaxed);
+            }
         }
+
+        let has_leader = meta.known_leader.unwrap_or_default();
+        let outcome = self.apply(batch, direct, (as_of, has_leader))?;
+        if direct {
+            self.lagging = matches!(outcome, BatchOutcome::Behind) || meta.last_contact > LAG_MAX;
+        }
+        Ok(match outcome {
+            // Another source might start the pages from the beginning.
+            BatchOutcome::More | BatchOutcome::NewCatalog => {
+                Pulled { is_source_working: true, delay: Duration::ZERO }
+            }
+            BatchOutcome::Complete { .. } if self.replica.is_complete() => {
+                Pulled { is_source_working: is_connected, delay: PULL_INTERVAL_MIN }
+            }
+            BatchOutcome::Complete { .. }
+            | BatchOutcome::Unchanged { .. }
+            | BatchOutcome::Behind => Pulled { is_source_working: is_connected, delay: HEARTBEAT },
+        })
+    }
+
+    /// Applies a batch that was current at `as_of`, and publishes the result.
+    fn apply(
+        &mut self,
+        batch: ReplicationBatch,
+        direct: bool,
+        (as_of, has_leader): (Duration, bool),
+    ) -> Result<BatchOutcome, BatchMismatch> {
         if !batch.behind {
-            self.last_update = self.mirror.start.elapsed();
+            self.last_update = self.mirror.time_of(Instant::now());
         } else if as_of > self.last_update {
             // The server has everything that was current when the replica was updated, and still
             // has less than the replica.
@@ -219,11 +295,11 @@ impl MirrorTask {
             self.replica.roll_back();
             return Ok(BatchOutcome::More);
         }
+
         // A page of a full copy takes tens of milliseconds.
         let is_page = !batch.is_last();
         let apply = || self.replica.apply(batch, as_of);
         let mut outcome = if is_page { in_place(apply) } else { apply() }?;
-        self.lagging = matches!(outcome, BatchOutcome::Behind) || meta.last_contact > LAG_MAX;
         match &mut outcome {
             BatchOutcome::Unchanged { as_of } => self.publish(None, direct, (*as_of, has_leader)),
             BatchOutcome::Complete { as_of, wake, .. } => {
@@ -248,6 +324,7 @@ impl MirrorTask {
         direct: bool,
         (as_of, has_leader): (Duration, bool),
     ) {
+        self.replica_as_of = self.replica_as_of.max(as_of);
         let newly_rebuilt =
             wake == Some(WakeScope::Replaced) && direct && self.rebuilt_since.is_none();
         if newly_rebuilt {
@@ -275,8 +352,8 @@ impl MirrorTask {
         self.mirror.confirm(as_of, has_leader);
     }
 
-    fn question(&mut self, now: Instant) -> RpcRequest {
-        let wait = if self.replica.is_complete() { HEARTBEAT } else { Duration::ZERO };
+    fn question(&mut self, now: Instant, wait: Duration) -> RpcRequest {
+        let wait = if self.replica.is_complete() { wait } else { Duration::ZERO };
         let mut id = || -> Uuid { Builder::from_random_bytes(self.random.random()).into_uuid() };
         RpcRequest {
             dc: Some(self.dc.clone()),
@@ -291,18 +368,11 @@ impl MirrorTask {
         }
     }
 
-    fn pulls_directly(&self, now: Instant) -> bool {
-        let raft = &self.context.raft;
-        self.direct_until.is_some_and(|until| now < until)
-            || raft.leader().is_none_or(|leader| leader.id == raft.id())
-    }
-
     fn record_failure(&mut self, failure: &PullError) {
         self.metrics.failures.increment(1);
         // Without a leader, an outdated server is better than none.
         self.lagging = false;
         let dc = &self.dc;
-        let now = Instant::now();
         if let PullError::Unanswered(RpcError::NoServer { .. } | RpcError::NoPath { .. }) = failure
         {
             // When the datacenter returns, it may have been rebuilt.
@@ -316,9 +386,6 @@ impl MirrorTask {
             PullError::Unreadable(_) | PullError::Mismatch(_) => {
                 warn!(%dc, error = %failure, "invalid catalog replication data; restarting with a full copy");
             }
-        }
-        if !self.pulls_directly(now) {
-            self.direct_until = Some(now + DIRECT_DURATION);
         }
     }
 }

@@ -6,6 +6,8 @@ pub(super) mod ready;
 pub(super) mod status;
 pub(super) mod timeline;
 
+use std::io::Write;
+
 use answers::promotion::LeftBehind;
 use anyhow::{Context, bail};
 use hyper::StatusCode;
@@ -96,12 +98,20 @@ pub(super) const REMOVE: CliCommand = CliCommand {
 
 fn remove(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let dc = datacenter(call)?;
-    call.client()?
+    let mut client = call.client()?;
+    client
         .put(&format!("/v1/federation/remove/{dc}"), &call.args.switches(&["force", "undo"]), "")
         .read_body("Error removing the datacenter")?;
     let outcome =
         if call.args.is_set("undo") { "can rejoin the federation" } else { "was removed" };
-    call.print(format!("{dc} {outcome}"))
+    call.print(format!("{dc} {outcome}"))?;
+
+    // The command has succeeded, even if the token may not read the status.
+    let status = client.get("/v1/federation/status", &[]).read_json("Error retrieving the status");
+    if let Some(warning) = status.ok().as_ref().and_then(status::warn_of_missing_primary) {
+        writeln!(call.io.err, "{warning}")?;
+    }
+    Ok(())
 }
 
 fn datacenter<'a>(call: &Invocation<'a>) -> anyhow::Result<&'a String> {

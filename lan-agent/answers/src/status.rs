@@ -199,6 +199,12 @@ impl FederationStatus {
         self.position(dc).map_or("left", |at| self.datacenters[at].effective_health())
     }
 
+    /// Returns the primary datacenter if it is no member of the federation: it was removed, has left, or has never joined.
+    pub fn missing_primary(&self) -> Option<&str> {
+        let primary = &self.primary.as_ref()?.datacenter;
+        (self.health(primary) == "left").then_some(primary)
+    }
+
     pub fn has_local_leader(&self) -> bool {
         self.health(&self.datacenter) != "leaderless"
     }

@@ -66,6 +66,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if let Some(primary) = &status.primary {
         call.print(format!("\n{}", describe_primary(primary, &status.datacenter)))?;
     }
+    if let Some(warning) = warn_of_missing_primary(&status) {
+        call.print(warning)?;
+    }
     if let Some((dc, findings)) = left {
         let described = findings.map(|findings| describe_left_behind(&findings, dc));
         if let Some(text) = described.unwrap_or_else(|error| Some(error.to_string())) {
@@ -137,13 +140,21 @@ fn describe_primary(primary: &PrimaryDatacenter, home: &str) -> String {
     text
 }
 
+/// Returns `None` while the primary datacenter is a member of the federation.
+pub(super) fn warn_of_missing_primary(status: &FederationStatus) -> Option<String> {
+    let primary = status.missing_primary()?;
+    Some(format!(
+        "Warning: the primary datacenter {primary} is not in the federation. Nobody can revoke a token, or change other\n\
+         ACLs and configuration entries. Unless {primary} joins soon, run: causeway federation promote -force {}",
+        status.datacenter
+    ))
+}
+
 /// Returns the primary datacenter if it was promoted, and can be asked.
 fn promoted_primary(status: &FederationStatus) -> Option<&str> {
     let primary = status.primary.as_ref()?;
-    let is_gone = |dc: &DatacenterStatus| {
-        dc.name == primary.datacenter && matches!(&*dc.health, "lost" | "left")
-    };
-    (primary.epoch > 0 && !status.datacenters.iter().any(is_gone)).then_some(&primary.datacenter)
+    let is_gone = matches!(status.health(&primary.datacenter), "lost" | "left");
+    (primary.epoch > 0 && !is_gone).then_some(&primary.datacenter)
 }
 
 fn named_routes(routes: &Routes) -> [(&'static str, &Route); 3] {

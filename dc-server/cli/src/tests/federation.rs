@@ -337,19 +337,29 @@ fn refused_drains_and_returns_are_explained() {
 fn datacenter_can_be_removed_and_readmitted() {
     assert_exchange(
         &["federation", "remove", "-force", "dc2"],
-        &[(200, "true")],
+        &[
+            (200, "true"),
+            (
+                200,
+                r#"{"Datacenter":"dc1","Primary":{"Datacenter":"dc2"},"Removed":[{"Name":"dc2"}]}"#,
+            ),
+        ],
         "",
         expect![[r#"
         > PUT /v1/federation/remove/dc2?force=1
+        > GET /v1/federation/status
         dc2 was removed
+        ! Warning: the primary datacenter dc2 is not in the federation. Nobody can revoke a token, or change other
+        ! ACLs and configuration entries. Unless dc2 joins soon, run: causeway federation promote -force dc1
         = 0"#]],
     );
     assert_exchange(
         &["federation", "remove", "-undo", "dc2"],
-        &[(200, "true")],
+        &[(200, "true"), (403, "Permission denied")],
         "",
         expect![[r#"
         > PUT /v1/federation/remove/dc2?undo=1
+        > GET /v1/federation/status
         dc2 can rejoin the federation
         = 0"#]],
     );

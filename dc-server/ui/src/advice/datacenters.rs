@@ -62,7 +62,22 @@ pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
         }
     }
     let advice = problems.iter().map(|(problem, all)| describe(situation, *problem, all));
-    advice.chain(remote_links(situation)).collect()
+    advice.chain(missing_primary(status)).chain(remote_links(situation)).collect()
+}
+
+fn missing_primary(status: &FederationStatus) -> Option<Advice> {
+    let primary = status.missing_primary()?;
+    Some(Advice {
+        severity: Severity::Critical,
+        title: "The federation has no primary datacenter".to_owned(),
+        evidence: html! { p { (primary) " is the primary datacenter, but it was removed, has left, or has not joined." } },
+        affected: html! { p { "Nobody can revoke a token, or change other ACLs and configuration entries." } },
+        traffic: html! { "No lookups have moved because of this." },
+        action: html! {
+            b { "Unless " (primary) " joins soon, promote another datacenter." } " For " (status.datacenter) ", run "
+            code { "causeway federation promote -force " (status.datacenter) } "."
+        },
+    })
 }
 
 /// Tells whether a datacenter was lost after the last step of its drain. The advice for the loss then covers the drain.
@@ -324,11 +339,12 @@ fn lost(status: &FederationStatus, datacenters: &[&DatacenterStatus]) -> Markup 
             @if status.datacenters.len() == 2 { ", and the connection of " (status.datacenter) " to it" }
             "."
         }
-        " If it will not come back, run " code { "causeway federation remove " (name) } "."
         @if let Some(primary) = primary {
             " " (primary.name) " is the primary datacenter: to change ACLs and configuration entries now, run "
             code { "causeway federation promote " (status.datacenter) } "."
         }
+        " If it will not come back, " @if primary.is_some() { "promote first, and then " }
+        "run " code { "causeway federation remove " (name) } "."
     }
 }
 
@@ -403,6 +419,14 @@ mod tests {
             |share| DrainStatus { datacenter: "dc2".to_owned(), share, ..DrainStatus::default() };
         assert_eq!(advise(&lost, &[drain(100)])[0].title, "dc2 is unreachable after a drain");
         assert_eq!(advise(&lost, &[drain(50)])[0].title, "dc2 is lost");
+    }
+
+    #[test]
+    fn a_missing_primary_calls_for_a_promotion() {
+        let status = status(&[("dc3", "healthy")], &json!([]));
+        let [advice] = &advise(&status, &[])[..] else { panic!("one piece of advice") };
+        assert_eq!(advice.severity, Severity::Critical);
+        assert!(advice.action.0.contains("promote -force dc1"), "{}", advice.action.0);
     }
 
     #[test]

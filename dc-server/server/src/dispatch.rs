@@ -119,6 +119,8 @@ pub struct Features {
     pub gossip_key: Confidential<Option<Text>>,
     /// `None` for servers that store nothing.
     pub data_dir: Option<PathBuf>,
+    /// Whether `retry_join_wan` is set.
+    pub joins_wan: bool,
     /// For requests to identity providers.
     pub proxies: ForwardProxies,
 }
@@ -155,7 +157,7 @@ impl Dispatcher {
                 renewal: features.sessions,
                 lock_attempts: Default::default(),
             },
-            snapshots: Snapshots::new(context()),
+            snapshots: Snapshots::new(context(), features.joins_wan),
             load: Load::default(),
             limiter: RequestLimiter::new(NodeRole::Server),
             metrics: RouteMetrics::resolve(),

@@ -176,6 +176,7 @@ fn start_features(
         mesh: config.mesh.server.clone(),
         gossip_key: gossip_keys::configured(config),
         data_dir: config.data_dir.clone(),
+        joins_wan: !config.join_wan.is_empty(),
         proxies: environment.proxies.clone(),
     };
     let server = ServerAgent::new(Dispatcher::new(context, features));

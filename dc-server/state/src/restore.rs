@@ -58,7 +58,8 @@ pub enum RestoreScope {
     /// Everything. Other datacenters copy the configuration entries and the global records of access
     /// control.
     Primary,
-    /// Not the records that belong to the primary datacenter.
+    /// Not the records that belong to the primary datacenter. Also used in a primary datacenter that
+    /// keeps its newer records.
     Secondary,
 }
 
@@ -104,9 +105,9 @@ impl StagedSnapshot {
         self.decoded.as_ref().map(|_| ()).map_err(Clone::clone)
     }
 
-    /// Checks that the snapshot is complete and valid.
-    pub fn check_complete(&self) -> Result<(), SnapshotFormatError> {
-        self.decoded.as_ref().map_err(Clone::clone)?.check_complete()
+    /// Returns the state in a complete snapshot.
+    pub fn state(&self) -> Result<ReplicatedState, SnapshotFormatError> {
+        Ok(self.decoded.clone()?.finish()?.0)
     }
 
     fn add(&mut self, now_ms: u64, part: Bytes) {

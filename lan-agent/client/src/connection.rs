@@ -150,10 +150,11 @@ impl AgentConnection {
     pub async fn upload(
         &mut self,
         path: &str,
+        query: &[(&str, &str)],
         body: RequestBody,
         timeout: Duration,
     ) -> anyhow::Result<ApiResponse> {
-        let head = ApiRequest { method: Method::PUT, path, query: &[], body: Bytes::new() };
+        let head = ApiRequest { method: Method::PUT, path, query, body: Bytes::new() };
         let (call, request) = self.prepare(head)?;
         self.exchange(call, request.map(|_| body), timeout).await
     }

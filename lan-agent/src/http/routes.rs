@@ -248,6 +248,7 @@ fn operator_endpoints() -> Router<Arc<HttpState>> {
             PUT ByOperation operator::import;
         "/v1/operator/usage" => GET ByOperation operator::usage;
         "/v1/snapshot" => GET ByOperation snapshot::save, PUT ByOperation snapshot::restore;
+        "/v1/snapshot/dry-run" => PUT ByOperation snapshot::preview;
         "/v1/federation/status" => GET ByOperation |cx| cx.answer_read(Operation::FederationStatus);
         "/v1/federation/timeline" => GET ByOperation federation::timeline;
         "/v1/federation/diagnose" => GET ByOperation federation::diagnose;

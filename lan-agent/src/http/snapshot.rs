@@ -10,7 +10,10 @@ use std::{sync::Arc, time::Duration};
 
 use api::rpc::{
     Answer, Operation, RpcError, RpcRequest,
-    snapshot::{ConversionReport, GZIP, PART_LEN_AIM, SnapshotPart, SnapshotRequest},
+    snapshot::{
+        ConversionReport, GZIP, GlobalChanges, PART_LEN_AIM, RestoreReport, SnapshotPart,
+        SnapshotRequest,
+    },
 };
 use axum::{
     body::Body,
@@ -61,6 +64,13 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 struct SnapshotTransfer {
     agent: Arc<Agent>,
     request: RpcRequest,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RestoreMode {
+    Restore,
+    /// Only reports what a restore would do.
+    Preview,
 }
 
 /// What the next step of saving does.
@@ -125,18 +135,29 @@ fn skipped_names(report: &ConversionReport) -> Option<HeaderValue> {
     HeaderValue::try_from(text).ok()
 }
 
-/// `PUT /v1/snapshot`. The answer for a snapshot of Consul is a [`ConversionReport`].
-pub(super) async fn restore(mut cx: RequestContext) -> ApiResult {
+/// `PUT /v1/snapshot`. The answer is a [`RestoreReport`], or empty if there is nothing to report.
+pub(super) async fn restore(cx: RequestContext) -> ApiResult {
+    let mut report = receive(cx, RestoreMode::Restore).await?;
+    report.global_changes.take_if(|changes| changes.is_empty());
+    let is_empty = report == RestoreReport::default();
+    Ok(if is_empty { ApiReply::empty() } else { ApiReply::value(&json!(report)) })
+}
+
+/// `PUT /v1/snapshot/dry-run`. This is no parameter of `/v1/snapshot`, because an older agent
+/// would ignore that, and restore the snapshot.
+pub(super) async fn preview(cx: RequestContext) -> ApiResult {
+    Ok(ApiReply::value(&json!(receive(cx, RestoreMode::Preview).await?)))
+}
+
+async fn receive(mut cx: RequestContext, mode: RestoreMode) -> Result<RestoreReport, RequestError> {
     let transfer = SnapshotTransfer::new(&cx)?;
+    let global = cx.query.is_true("global-records");
     let mut body = BodyParts { body: cx.take_body(), received: BytesMut::new() };
-    let restored = transfer.restore(&mut body).await;
+    let restored = transfer.restore(&mut body, mode, global).await;
     if restored.is_err() {
         body.discard().await;
     }
-    Ok(match restored? {
-        Some(report) => ApiReply::value(&json!(report)),
-        None => ApiReply::empty(),
-    })
+    restored
 }
 
 impl SnapshotTransfer {
@@ -205,12 +226,26 @@ impl SnapshotTransfer {
     async fn restore(
         &self,
         body: &mut BodyParts,
-    ) -> Result<Option<ConversionReport>, RequestError> {
+        mode: RestoreMode,
+        global: bool,
+    ) -> Result<RestoreReport, RequestError> {
         let id = self.agent.new_request_id().0;
         let mut upload = Upload { transfer: self, id, ends_on_drop: true };
-        let restored = upload.send(body).await;
+        let restore = async {
+            let (parts, conversion) = upload.send(body).await?;
+            // An empty body is rejected there, if the token permits a restore at all.
+            let request = match mode {
+                RestoreMode::Restore => SnapshotRequest::Restore { id, parts, global },
+                RestoreMode::Preview => SnapshotRequest::Preview { id, parts, global },
+            };
+            let answer = self.call(request).await?;
+            let global_changes = serde_json::from_slice::<GlobalChanges>(&answer.body).ok();
+            Ok(RestoreReport { conversion, global_changes })
+        };
+        let restored = restore.await;
+
         upload.ends_on_drop = false;
-        if restored.is_err() {
+        if restored.is_err() || mode == RestoreMode::Preview {
             upload.transfer.cancel(id).await;
         }
         restored
@@ -232,7 +267,11 @@ struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    async fn send(&self, body: &mut BodyParts) -> Result<Option<ConversionReport>, RequestError> {
+    /// Returns the number of parts, and what was converted if this is a snapshot of Consul.
+    async fn send(
+        &self,
+        body: &mut BodyParts,
+    ) -> Result<(u32, Option<ConversionReport>), RequestError> {
         let mut parts = 0;
         let mut report = None;
         match body.next().await? {
@@ -255,10 +294,7 @@ impl Upload<'_> {
                 }
             }
         }
-        // An empty body is rejected there, if the token permits a restore at all.
-        let restore = SnapshotRequest::Restore { id: self.id, parts };
-        self.transfer.call(restore).await?;
-        Ok(report)
+        Ok((parts, report))
     }
 
     async fn upload(&self, part: u32, data: Bytes) -> Result<(), RpcError> {

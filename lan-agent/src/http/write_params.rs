@@ -51,7 +51,7 @@ const UNLISTED: WriteParams = WriteParams { is_complete: false, ..NONE };
 /// Its body can name the datacenter, so its handlers guard that.
 const CATALOG: &str = "/v1/catalog/";
 
-const BY_PATH: [WriteParams; 10] = [
+const BY_PATH: [WriteParams; 11] = [
     WriteParams { prefix: CATALOG, ..NONE },
     WriteParams { prefix: "/v1/config", guarded: &["cas"], ..UNLISTED },
     WriteParams { prefix: "/v1/event/", guarded: &["node", "service", "tag"], ..UNLISTED },
@@ -75,6 +75,12 @@ const BY_PATH: [WriteParams; 10] = [
     WriteParams { prefix: "/v1/operator/keyring", guarded: &["local-only"], ..UNLISTED },
     WriteParams { prefix: "/v1/query", ..NONE },
     WriteParams { prefix: "/v1/session/create", ..NONE },
+    WriteParams {
+        prefix: "/v1/snapshot",
+        others: &["global-records"],
+        misplaced: &["dry-run"],
+        ..NONE
+    },
     WriteParams { prefix: "/v1/txn", misplaced: &["cas", "dry-run"], ..NONE },
 ];
 

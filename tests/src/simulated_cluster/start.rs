@@ -174,6 +174,7 @@ impl NodeStart {
             mesh: Default::default(),
             gossip_key: Confidential(self.gossip_key.clone()),
             data_dir: None,
+            joins_wan: false,
             proxies: Default::default(),
         };
         let dispatch = Dispatcher::new(context, features);

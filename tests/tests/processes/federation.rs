@@ -11,6 +11,7 @@ mod multi_datacenter_lookups;
 mod name_conflicts;
 mod primary_features;
 mod promotion;
+mod rebuilt_primary;
 mod removal;
 mod status;
 mod wan_addresses;

@@ -280,7 +280,11 @@ impl Operator {
                     operator.request(Operation::Snapshot(upload))?;
                     parts += 1;
                 }
-                operator.request(Operation::Snapshot(SnapshotRequest::Restore { id, parts }))
+                operator.request(Operation::Snapshot(SnapshotRequest::Restore {
+                    id,
+                    parts,
+                    global: false,
+                }))
             });
         });
         assert_eq!(self.values(), before, "the restored keys");

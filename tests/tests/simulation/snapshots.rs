@@ -129,7 +129,11 @@ fn all_servers_restore_the_same_state_if_some_fail_meanwhile() {
                 datacenter.restart(Some(rng.random_range(0..SERVERS)));
             }
         }
-        datacenter.request(Operation::Snapshot(SnapshotRequest::Restore { id, parts: count }));
+        datacenter.request(Operation::Snapshot(SnapshotRequest::Restore {
+            id,
+            parts: count,
+            global: false,
+        }));
 
         let is_restored = |cluster: &SimulatedCluster, server| {
             let Some(state) = cluster.state(server) else { return false };

@@ -3,12 +3,14 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::Read,
+    io::{Read, Write},
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use api::rpc::snapshot::ConversionReport;
+use api::rpc::snapshot::{
+    ChangedRecord, ConversionReport, GlobalChanges, GlobalOutcome, RestoreReport,
+};
 use bytes::Bytes;
 use client::exchange::RequestBody;
 use futures::stream;
@@ -39,10 +41,18 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
     help: "Replaces the state of a datacenter with the one in a file. Everything that was\n\
            written since then is lost. Servers need no restart. A damaged file, or one of a\n\
            newer version, is rejected and changes nothing. With ACLs, this requires the\n\
-           permission acl:write. Afterwards, the tokens of the snapshot are valid.\n\n    \
+           permission acl:write.\n\n    \
            $ % snapshot restore backup.snap\n\n\
+           In the primary datacenter, this also replaces the configuration entries and the global\n\
+           ACL records of all datacenters, so that revoked tokens become valid again. But a primary\n\
+           that was rebuilt since the snapshot keeps the records that other datacenters have. The\n\
+           command lists the changes that it has undone or kept.\n\n\
            FILE can also be a snapshot of Consul. The output lists the records in it that Causeway\n\
            does not have.",
+    flags: flags! {
+        "dry-run" => "Only list the changes of global records that would be undone or kept.",
+        "global-records" => "Restore the global records even if the primary datacenter was rebuilt.",
+    },
     ..CliCommand::for_datacenter(run)
 };
 
@@ -52,15 +62,72 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let file = File::open(&path).map_err(|error| open_error(&path, &error))?;
     // Servers before version 0.4 take every compressed file for a snapshot of Consul.
     let content = reader::content(file, &path)?;
+
+    let is_dry_run = call.args.is_set("dry-run");
+    let route = if is_dry_run { "/v1/snapshot/dry-run" } else { "/v1/snapshot" };
+    let query = call.args.switches(&["global-records"]);
     let (runtime, mut agent) = call.client()?.into_parts();
     let timeout = RESPONSE_TIMEOUT + Duration::from_secs(len / THROUGHPUT_MIN);
-    let restored = runtime.block_on(agent.upload("/v1/snapshot", body(content), timeout));
+    let restored = runtime.block_on(agent.upload(route, &query, body(content), timeout));
     let answer = restored.read_body("Error restoring snapshot")?;
-    call.print("Restored snapshot")?;
-    // Only the answer for a snapshot of Consul has a body.
-    match serde_json::from_slice::<ConversionReport>(&answer) {
-        Ok(report) => call.print(describe(&report)),
-        Err(_) => Ok(()),
+
+    call.print(if is_dry_run {
+        "The snapshot can be restored. Nothing was changed."
+    } else {
+        "Restored snapshot"
+    })?;
+    // The answer is empty if there is nothing to report.
+    let report: RestoreReport = serde_json::from_slice(&answer).unwrap_or_default();
+    if let Some(conversion) = &report.conversion {
+        call.print(describe(conversion))?;
+    }
+    match report.global_changes {
+        Some(changes) if is_dry_run => call.print(describe_changes(&changes, "would be")),
+        Some(changes) => Ok(writeln!(call.io.err, "{}", describe_changes(&changes, "were"))?),
+        None => Ok(()),
+    }
+}
+
+/// Describes what happens to the global records. `tense` is `were` or `would be`.
+fn describe_changes(changes: &GlobalChanges, tense: &str) -> String {
+    let groups = [
+        ("created", &changes.created),
+        ("changed", &changes.changed),
+        ("deleted", &changes.deleted),
+    ];
+    let mut list = String::new();
+    for (change, records) in groups {
+        for ChangedRecord { kind, name, description } in records {
+            list += &format!("\n  {change}  {kind}/{name}");
+            if !description.is_empty() {
+                list += &format!("  {description:?}");
+            }
+        }
+    }
+
+    let advice = "To use the records of the snapshot in all datacenters, restore with -global-records.\n\
+                  Tokens that were revoked since the snapshot then become valid again.";
+    match changes.outcome {
+        GlobalOutcome::NotPrimary => {
+            "Configuration entries and global ACL records stay as they are: this is not the primary datacenter.".to_owned()
+        }
+        GlobalOutcome::Undone | GlobalOutcome::Kept if changes.is_empty() => {
+            "Configuration entries and global ACL records have not changed since the snapshot.".to_owned()
+        }
+        GlobalOutcome::Undone => format!(
+            "Restoring makes revoked tokens valid again, also local ones, which are not listed.\n\
+             These changes since the snapshot {tense} undone in all datacenters:{list}"
+        ),
+        GlobalOutcome::Kept if changes.incomplete => format!(
+            "The snapshot is from an earlier cluster. Its configuration entries and global ACL records {tense}\n\
+             skipped: datacenters that cannot be reached now may have newer records, which arrive when they\n\
+             are connected. Until then, this datacenter differs from the snapshot in:{}\n{advice}",
+            if list.is_empty() { " nothing" } else { &list }
+        ),
+        GlobalOutcome::Kept => format!(
+            "The snapshot is from an earlier cluster, and other datacenters have newer configuration entries and\n\
+             global ACL records. These changes since the snapshot {tense} kept:{list}\n{advice}"
+        ),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Saves and restores the replicated state.
 
 mod conversion;
+mod global_records;
 mod open_saves;
 
 use std::{fmt::Display, sync::Arc, time::Duration};
@@ -9,9 +10,10 @@ use api::{
     go_json,
     rpc::{
         Answer, AnswerMeta, RpcError, RpcRequest,
-        snapshot::{ConversionReport, SnapshotPart, SnapshotRequest},
+        snapshot::{ConversionReport, GlobalChanges, GlobalOutcome, SnapshotPart, SnapshotRequest},
     },
 };
+use host::blocking::in_place;
 use raft::{RaftLeader, RaftServer, ReadConsistency};
 use state::{
     ApplyResult, WriteOp,
@@ -20,10 +22,11 @@ use state::{
     snapshot::SnapshotFormatError,
 };
 use tokio::time::sleep;
+use topology::Primary;
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use crate::context::{Context, retry::RetryReason};
+use crate::context::{Context, json, retry::RetryReason};
 use conversion::PendingImport;
 use open_saves::{OpenSaves, SnapshotSource};
 
@@ -36,11 +39,22 @@ pub(crate) struct Snapshots {
     context: Arc<Context>,
     saves: OpenSaves,
     import: PendingImport,
+    /// Whether the configuration has addresses of other datacenters.
+    joins_wan: bool,
+}
+
+/// A snapshot whose parts are in the Raft log.
+#[derive(Clone, Copy)]
+struct Upload {
+    id: Uuid,
+    parts: u32,
+    /// Whether the operator has asked for its global records.
+    global: bool,
 }
 
 impl Snapshots {
-    pub(crate) fn new(context: Arc<Context>) -> Self {
-        Self { context, saves: OpenSaves::default(), import: PendingImport::default() }
+    pub(crate) fn new(context: Arc<Context>, joins_wan: bool) -> Self {
+        Self { context, saves: OpenSaves::default(), import: PendingImport::default(), joins_wan }
     }
 
     /// Saves from the state of this server, and restores as the leader.
@@ -79,7 +93,13 @@ impl Snapshots {
                 checked.map_err(invalid)?;
                 Ok(self.restore_answer(&applied)?)
             }
-            SnapshotRequest::Restore { id, parts } => self.restore(request, *id, *parts).await,
+            &SnapshotRequest::Restore { id, parts, global } => {
+                self.restore(request, Upload { id, parts, global }).await
+            }
+            &SnapshotRequest::Preview { id, parts, global } => {
+                let primary = self.context.primary.current();
+                Ok(json(&self.preview(request, Upload { id, parts, global }, &primary).await?))
+            }
             SnapshotRequest::Cancel { id } => {
                 self.import.remove(*id);
                 let applied =
@@ -153,40 +173,53 @@ impl Snapshots {
     }
 
     /// Replaces the state with an uploaded snapshot, after checking that it is complete.
-    async fn restore(
-        &self,
-        request: &RpcRequest,
-        id: Uuid,
-        parts: u32,
-    ) -> Result<Answer, RetryReason> {
-        if parts == 0 {
-            return Err(invalid(SnapshotFormatError::Empty).into());
-        }
-        let names = &self.context;
-        let primary = names.primary.current();
-        let (scope, epoch) = if primary.dc == names.home {
-            (RestoreScope::Primary, Some(primary.epoch))
-        } else {
-            (RestoreScope::Secondary, None)
+    async fn restore(&self, request: &RpcRequest, upload: Upload) -> Result<Answer, RetryReason> {
+        let primary = self.context.primary.current();
+        let changes = self.preview(request, upload, &primary).await?;
+        let (scope, epoch) = match changes.outcome {
+            GlobalOutcome::Undone => (RestoreScope::Primary, Some(primary.epoch)),
+            GlobalOutcome::Kept | GlobalOutcome::NotPrimary => (RestoreScope::Secondary, None),
         };
-        // No server can apply the command to an invalid snapshot, so this must be certain.
-        self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
-        let state = self.context.raft.view().load();
-        match state.staged().filter(|staged| staged.has_parts(id, parts)) {
-            Some(staged) => staged.check_complete().map_err(invalid)?,
-            // A retry gets the first result.
-            None if state.requests().get(request.request_id).is_some() => {}
-            None => return Err(RpcError::Failed(ABANDONED.to_owned()).into()),
-        }
-        drop(state);
+
         // The field has come with this group of commands.
         let is_supported = self.context.raft.check_support(CommandGroup::Import).is_ok();
         let now_ms = is_supported.then(|| self.context.unix_time_ms());
-        let op = WriteOp::RestoreSnapshot { id, parts, scope, now_ms };
+        let op = WriteOp::RestoreSnapshot { id: upload.id, parts: upload.parts, scope, now_ms };
         let applied = self.context.write(request, &op, epoch).await?;
         let answer = self.restore_answer(&applied)?;
-        warn!(?scope, "restored the state of this datacenter from a snapshot");
-        Ok(answer)
+        warn!(global_changes = ?changes.outcome, "restored the state of this datacenter from a snapshot");
+        Ok(Answer { body: json(&changes).body, ..answer })
+    }
+
+    /// Checks that an uploaded snapshot is complete, and returns what restoring it does to the global
+    /// records.
+    async fn preview(
+        &self,
+        request: &RpcRequest,
+        Upload { id, parts, global }: Upload,
+        primary: &Primary,
+    ) -> Result<GlobalChanges, RetryReason> {
+        if parts == 0 {
+            return Err(invalid(SnapshotFormatError::Empty).into());
+        }
+
+        // No server can apply the command to an invalid snapshot, so this must be certain.
+        self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
+        let state = self.context.raft.view().load();
+        let snapshot = match state.staged().filter(|staged| staged.has_parts(id, parts)) {
+            Some(staged) => in_place(|| staged.state()).map_err(invalid)?,
+            // A retry gets the first result of the write. The earlier records are no longer known.
+            None if state.requests().get(request.request_id).is_some() => {
+                return Ok(GlobalChanges::default());
+            }
+            None => return Err(RpcError::Failed(ABANDONED.to_owned()).into()),
+        };
+        drop(state);
+
+        if primary.dc != self.context.home {
+            return Ok(GlobalChanges::default());
+        }
+        Ok(self.global_changes(&snapshot, global).await)
     }
 
     fn restore_answer(&self, applied: &ApplyResult) -> Result<Answer, RpcError> {

@@ -62,7 +62,7 @@ impl Cluster {
 
     fn restore(&mut self, snapshot: &[u8], scope: RestoreScope) -> u64 {
         let parts = self.stage(snapshot, 1000);
-        assert_eq!(self.state.staged().unwrap().check_complete(), Ok(()));
+        assert_eq!(self.state.staged().unwrap().state().map(drop), Ok(()));
         let restored = self.apply(&WriteOp::RestoreSnapshot { id: ID, parts, scope, now_ms: None });
         assert_eq!(restored, ApplyResult::Done(true));
         assert_eq!(self.state.staged(), None);
@@ -158,7 +158,7 @@ fn damaged_snapshots_are_rejected_and_change_nothing() {
     let reject = |damaged: &[u8]| {
         let mut cluster = original.clone();
         cluster.stage(damaged, 200);
-        assert!(cluster.state.staged().unwrap().check_complete().is_err());
+        assert!(cluster.state.staged().unwrap().state().map(drop).is_err());
         cluster.apply(&WriteOp::CancelRestore { id: ID });
         assert_eq!(cluster.state.staged(), None);
         assert_eq!(cluster.state.kv(), original.state.kv());
@@ -178,7 +178,7 @@ fn a_snapshot_without_a_header_is_rejected() {
     let snapshot = Cluster::new(1_000).with(&[set("a", "1")]).save();
     let mut decoder = SnapshotDecoder::<IgnoredAny>::default();
     decoder.feed(&snapshot).unwrap();
-    assert_eq!(decoder.check_complete(), Ok(()));
+    assert_eq!(decoder.finish().map(drop), Ok(()));
     let magic = &snapshot[..MAGIC.len()];
     let totals = msgpack::encode(&FrameTotals::default()).unwrap();
     let len = totals.len() as u32;
@@ -186,7 +186,7 @@ fn a_snapshot_without_a_header_is_rejected() {
     let head = [&[END][..], &len.to_be_bytes(), &crc.to_be_bytes()].concat();
     let mut cluster = Cluster::new(1_000);
     cluster.stage(&[magic, &head, &totals].concat(), 100);
-    let error = cluster.state.staged().unwrap().check_complete().unwrap_err();
+    let error = cluster.state.staged().unwrap().state().map(drop).unwrap_err();
     assert!(error.to_string().contains("no header"), "{error}");
 }
 
@@ -200,7 +200,7 @@ fn other_files_are_named_in_the_error() {
     ] {
         let mut cluster = Cluster::new(1_000);
         cluster.stage(file, 3);
-        let error = cluster.state.staged().unwrap().check_complete().unwrap_err().to_string();
+        let error = cluster.state.staged().unwrap().state().map(drop).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -213,7 +213,7 @@ fn a_second_restore_replaces_one_that_was_not_completed() {
     let other = Uuid::from_u128(8);
     let stage = |id, part| WriteOp::StageSnapshot { id, part, data: Bytes::new().into() };
     assert_eq!(cluster.apply(&stage(ID, 0)), ApplyResult::Done(true), "a repeated part");
-    assert_eq!(cluster.state.staged().unwrap().check_complete(), Ok(()));
+    assert_eq!(cluster.state.staged().unwrap().state().map(drop), Ok(()));
     assert!(matches!(cluster.apply(&stage(ID, parts + 1)), ApplyResult::Refused(_)));
     assert!(matches!(cluster.apply(&stage(other, 1)), ApplyResult::Refused(_)));
     cluster.apply(&WriteOp::CancelRestore { id: other });

@@ -54,12 +54,6 @@ impl<M: DeserializeOwned> SnapshotDecoder<M> {
         Ok(())
     }
 
-    /// Checks that all bytes have been processed. If so, [`Self::finish`] succeeds.
-    pub fn check_complete(&self) -> Result<(), SnapshotFormatError> {
-        self.frames.finish()?;
-        self.header.as_ref().map(|_| ()).ok_or_else(missing_header)
-    }
-
     /// Returns the state and the metadata, after all bytes have been processed.
     pub fn finish(self) -> Result<(ReplicatedState, M), SnapshotFormatError> {
         self.frames.finish()?;

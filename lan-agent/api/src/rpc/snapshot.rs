@@ -7,6 +7,7 @@
 //!           Next, Next, ...          the other parts, from that server
 //! restore   Upload, Upload, ...      the leader writes the parts to the Raft log
 //!           Restore                  the snapshot replaces the state
+//!           or Preview, Cancel       tells what that would do to the global records
 //! convert   Import, Import, ...      the leader keeps the parts of a snapshot of Consul
 //!           Convert                  the first part of a snapshot with the same content;
 //!                                    Next returns the others, which are then restored
@@ -51,12 +52,18 @@ pub enum SnapshotRequest {
         part: u32,
         data: Confidential<Bytes>,
     },
-    /// Replaces the state with the uploaded snapshot.
+    /// Replaces the state with the uploaded snapshot, and returns [`GlobalChanges`]. Versions before
+    /// 0.5.0 return `true`, and always restore the global records in a primary datacenter.
     Restore {
         id: Uuid,
         /// The number of uploaded parts.
         parts: u32,
+        /// Whether the global records are restored even in a primary datacenter that was rebuilt.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        global: bool,
     },
+    /// Returns what `Restore` would return, and changes nothing.
+    Preview { id: Uuid, parts: u32, global: bool },
     /// Deletes the uploaded parts.
     Cancel { id: Uuid },
     /// Transfers a part of a snapshot of Consul that will be converted.
@@ -100,6 +107,62 @@ pub struct ConversionReport {
     pub notes: BTreeSet<String>,
 }
 
+/// How the global records have changed since a snapshot was saved, and what a restore does about
+/// that. Global records are configuration entries, and the ACL records that all datacenters share.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct GlobalChanges {
+    pub outcome: GlobalOutcome,
+    /// Whether datacenters that cannot be reached now may have further changes, which are kept, too.
+    pub incomplete: bool,
+    pub created: Vec<ChangedRecord>,
+    pub changed: Vec<ChangedRecord>,
+    pub deleted: Vec<ChangedRecord>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ChangedRecord {
+    pub kind: String,
+    /// For ACL records, the ID that is not secret.
+    pub name: String,
+    /// The description of a token, or the name of a policy or a role. Empty for other records.
+    pub description: String,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GlobalOutcome {
+    /// The changes are undone in all datacenters.
+    Undone,
+    /// The changes stay, because the primary datacenter was rebuilt and gets them back from the others.
+    Kept,
+    /// The changes stay and are not listed, because another datacenter is the primary.
+    #[default]
+    NotPrimary,
+}
+
+/// The response to `PUT /v1/snapshot`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct RestoreReport {
+    /// Only for a snapshot of Consul.
+    #[serde(flatten)]
+    pub conversion: Option<ConversionReport>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub global_changes: Option<GlobalChanges>,
+}
+
+impl GlobalChanges {
+    /// Returns whether it is certain that nothing has changed.
+    pub fn is_empty(&self) -> bool {
+        !self.incomplete
+            && self.created.is_empty()
+            && self.changed.is_empty()
+            && self.deleted.is_empty()
+    }
+}
+
 /// Maximum number of different notes in a [`ConversionReport`].
 pub const NOTES_MAX: usize = 10_000;
 
@@ -128,6 +191,7 @@ impl SnapshotRequest {
             | SnapshotRequest::Next { .. } => true,
             SnapshotRequest::Upload { .. }
             | SnapshotRequest::Restore { .. }
+            | SnapshotRequest::Preview { .. }
             | SnapshotRequest::Cancel { .. }
             | SnapshotRequest::Import { .. }
             | SnapshotRequest::Convert { .. } => false,
@@ -144,6 +208,7 @@ impl SnapshotRequest {
             | SnapshotRequest::BeginForConsul
             | SnapshotRequest::Next { .. }
             | SnapshotRequest::Restore { .. }
+            | SnapshotRequest::Preview { .. }
             | SnapshotRequest::Cancel { .. }
             | SnapshotRequest::Convert { .. } => 0,
         }

@@ -19,7 +19,7 @@ use topology::{Primary, backoff::Backoff};
 use tracing::{debug, info, warn};
 
 use super::{
-    plan::{ChangeBatches, InvalidResponse, SyncPlan},
+    plan::{ChangeBatches, InvalidResponse, SyncPlan, TableOrigin},
     table::{Comparison, ReplicatedTable},
 };
 use crate::{
@@ -201,14 +201,18 @@ impl<'a> PrimaryFollower<'a> {
         let request = self.request(self.table.read(), Some(blocking).filter(|it| it.index > 0));
         let ReplicationContext { server, primary, .. } = self.context;
         let raft = &server.raft;
-        let Answer { meta, body, .. } = server.forward(&request, primary.dc.clone()).await?;
+        let Answer { meta, body, .. } =
+            server.forward_by_any_server(&request, primary.dc.clone()).await?;
         // The comparison must include everything that earlier leaders wrote.
         raft.confirm_leadership(ReadConsistency::Index).await?;
         let state = raft.view().load();
         let table = self.table;
         let index = meta.index;
         let len = body.len();
-        let compare = move || table.compare(&state, &body, index);
+        // After a promotion, this datacenter may have been the primary until its first replication.
+        let is_copy = primary.epoch == 0 || self.is_recorded;
+        let origin = if is_copy { TableOrigin::Copy } else { TableOrigin::Unknown };
+        let compare = move || table.compare(&state, origin, &body, index);
         let comparison = if len > LARGE_LEN {
             spawn_blocking(compare).await.map_err(InvalidResponse::new)??
         } else {

@@ -15,6 +15,9 @@
 //! some time, and earlier versions do not remember them. In that case a missing record counts as
 //! deleted if the two tables share history, which means that they have a record in common.
 //!
+//! A primary that starts from an old disk also has records whose deletion this datacenter has
+//! forgotten. They are recognised by their age, and deleted again ([`revived_records`]).
+//!
 //! Tables without shared history were written independently: a datacenter joined with records of
 //! its own, or the primary was rebuilt. If both have a record with the same name, the primary's
 //! wins, unless it only comes from the primary's configuration.
@@ -63,17 +66,39 @@ pub(super) struct ChangeBatches {
     len: usize,
 }
 
+/// Who has made the changes in the table of this datacenter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TableOrigin {
+    /// The primary datacenter. So this datacenter has seen every record that is older than its latest change.
+    Copy,
+    /// Possibly this datacenter, while it was cut off and took itself for the primary.
+    Unknown,
+}
+
 /// The table of the primary datacenter, as received.
 pub(super) type PrimaryTable = RecordTable<RecordText>;
 
 /// Compares the records of this datacenter with those of the primary.
 pub(super) fn plan<D: RecordDefinition>(
     local: &RecordTable<D>,
+    origin: TableOrigin,
     primary: &PrimaryTable,
 ) -> SyncPlan {
     let SyncPlan { mut pull, mut push } = SyncPlan::default();
     let is_related = shares_history(local, primary);
-    for key in record_keys(local).chain(record_keys(primary)).collect::<BTreeSet<_>>() {
+    let mut keys: BTreeSet<_> = record_keys(local).chain(record_keys(primary)).collect();
+
+    // These deletions come first, because the others remove the evidence for them.
+    if is_related && origin == TableOrigin::Copy {
+        for record in revived_records(local, primary) {
+            let key = record.key();
+            let deletion = Change { kind: ChangeKind::Delete, time: record.modified.next() };
+            push.add(local, &key, deletion);
+            keys.remove(&key);
+        }
+    }
+
+    for key in keys {
         match (local.latest_change(&key), primary.latest_change(&key)) {
             (Some(_), Some(_)) if is_in_sync(local, primary, &key) => {}
             (Some(ours), Some(theirs))
@@ -101,6 +126,31 @@ pub(super) fn plan<D: RecordDefinition>(
         }
     }
     SyncPlan { pull, push }
+}
+
+/// Returns the records that the primary only has because it has lost their deletion, and whose
+/// deletion this datacenter has forgotten.
+///
+/// An old record can also be new here because a third datacenter has just joined with it. So records
+/// only count as revived while the primary evidently lacks deletions.
+fn revived_records<'a, D: RecordDefinition>(
+    local: &RecordTable<D>,
+    primary: &'a PrimaryTable,
+) -> Vec<&'a Record<RecordText>> {
+    let has_lost_deletions = local.deletions().any(|(key, time)| {
+        !primary.may_have_forgotten(*time)
+            && primary.latest_change(key).is_none_or(|known| known.time < *time)
+    });
+    if !has_lost_deletions {
+        return Vec::new();
+    }
+
+    let is_revived = |record: &&Record<RecordText>| {
+        record.modified != ChangeTime::CONFIGURED
+            && local.may_have_forgotten(record.modified)
+            && local.latest_change(&record.key()).is_none()
+    };
+    primary.all().map(|record| &**record).filter(is_revived).collect()
 }
 
 impl ChangeBatches {

@@ -15,7 +15,7 @@ use state::{
 };
 use topology::Datacenter;
 
-use super::plan::{self, InvalidResponse, SyncPlan, plan};
+use super::plan::{self, InvalidResponse, SyncPlan, TableOrigin, plan};
 use crate::metrics::{AclReplicationMetrics, ConfigReplicationMetrics, ReplicationMetrics};
 
 /// Lowest throughput at which a transfer of the largest table succeeds, in bytes per second.
@@ -106,18 +106,19 @@ impl ReplicatedTable {
     pub(super) fn compare(
         self,
         state: &ReplicatedState,
+        origin: TableOrigin,
         body: &Bytes,
         index: u64,
     ) -> Result<Comparison, InvalidResponse> {
         match self {
             ReplicatedTable::ConfigEntries => {
                 let local = state.config_entries();
-                let plan = plan(local, &plan::parse_config_entries(local, body, index)?);
+                let plan = plan(local, origin, &plan::parse_config_entries(local, body, index)?);
                 Ok(Comparison { plan, acl_indexes: None })
             }
             ReplicatedTable::Acl => {
                 let primary = plan::parse(body)?;
-                let plan = plan(state.acl().global(), &primary);
+                let plan = plan(state.acl().global(), origin, &primary);
                 let indexes = acl_record::GLOBAL_KINDS.map(|kind| primary.index_of_kind(kind));
                 Ok(Comparison { plan, acl_indexes: Some(indexes) })
             }

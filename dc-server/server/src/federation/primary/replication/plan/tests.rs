@@ -52,7 +52,7 @@ fn plan_for(
 ) -> SyncPlan {
     let (body, index) = answer(primary, version);
     let local = secondary.config_entries();
-    plan(local, &parse_config_entries(local, &body, index).unwrap())
+    plan(local, TableOrigin::Copy, &parse_config_entries(local, &body, index).unwrap())
 }
 
 /// Runs one round of replication. Returns the numbers of changes that were pushed and pulled.
@@ -270,6 +270,60 @@ fn a_primary_restored_from_a_backup_recovers_later_changes() {
     );
     sync(&mut copy, &mut secondary);
     assert_eq!(client_view(&copy), client_view(&secondary));
+}
+
+/// Creates and deletes so many entries that all earlier deletions are forgotten.
+fn forget_deletions(state: &mut ReplicatedState) {
+    for number in 0..4_100 {
+        let name = format!("short-lived-{number}");
+        write(state, 10_000 + 2 * number, &set(&name, 0));
+        write(state, 10_001 + 2 * number, &delete(&name));
+    }
+}
+
+#[test]
+fn an_old_disk_does_not_revive_an_entry_whose_deletion_is_forgotten() {
+    let (mut primary, mut secondary) = pair();
+    let mut old_disk = primary.clone();
+    write(&mut primary, 2_000, &delete("api"));
+    sync(&mut primary, &mut secondary);
+    forget_deletions(&mut primary);
+    sync(&mut primary, &mut secondary);
+
+    write(&mut old_disk, 50_000, &set("new", 1));
+    for _ in 0..2 {
+        sync(&mut old_disk, &mut secondary);
+        assert_eq!(names(&secondary), ["new", "web"]);
+        assert_eq!(names(&old_disk), ["new", "web"]);
+    }
+}
+
+#[test]
+fn old_entries_of_a_joining_datacenter_are_not_taken_for_revived_ones() {
+    let (mut primary, mut secondary) = pair();
+    write(&mut primary, 2_000, &delete("api"));
+    sync(&mut primary, &mut secondary);
+    forget_deletions(&mut primary);
+    sync(&mut primary, &mut secondary);
+
+    let mut joining = ReplicatedState::default();
+    write(&mut joining, 1_500, &set("own", 1));
+    sync(&mut primary, &mut joining);
+    sync(&mut primary, &mut secondary);
+    assert_eq!(names(&secondary), ["own", "web"]);
+}
+
+#[test]
+fn a_former_primary_does_not_delete_what_it_has_never_seen() {
+    let (mut former, mut promoted) = pair();
+    write(&mut promoted, 2_000, &set("new", 1));
+    forget_deletions(&mut former);
+
+    let local = former.config_entries();
+    let (body, index) = answer(&promoted, &PrimaryVersion::Current);
+    let remote = parse_config_entries(local, &body, index).unwrap();
+    let SyncPlan { pull, .. } = plan(local, TableOrigin::Unknown, &remote);
+    assert_eq!(pull.names(), ["service-resolver/new".into()]);
 }
 
 #[test]

@@ -1,0 +1,84 @@
+//! Decides whether a restore replaces the global records, and lists how they differ from the snapshot.
+//!
+//! An operator who rolls the primary datacenter back wants the earlier tokens and policies. An operator
+//! who has rebuilt it only wants its keys back: the other datacenters have newer global records, and the
+//! snapshot would make revoked tokens valid again everywhere.
+
+use api::{
+    acl_record::AclDefinition,
+    catalog::Text,
+    rpc::snapshot::{ChangedRecord, GlobalChanges, GlobalOutcome},
+};
+use state::{
+    ReplicatedState,
+    record_table::{Record, RecordDefinition, RecordTable},
+};
+
+use super::Snapshots;
+use crate::federation::primary::replication::is_replicated_remotely;
+
+impl Snapshots {
+    /// Returns what restoring a snapshot in the primary datacenter does to the global records.
+    /// `is_forced`: the operator has asked for the records of the snapshot.
+    pub(super) async fn global_changes(
+        &self,
+        snapshot: &ReplicatedState,
+        is_forced: bool,
+    ) -> GlobalChanges {
+        let view = self.context.raft.view();
+        // Snapshots of Consul have no time of creation.
+        let created_ms = snapshot.clock().created_ms();
+        let is_of_other_cluster = created_ms != 0 && created_ms != view.load().clock().created_ms();
+        let mut changes =
+            GlobalChanges { outcome: GlobalOutcome::Undone, ..GlobalChanges::default() };
+        if is_of_other_cluster && !is_forced {
+            changes.incomplete = self.misses_datacenters();
+            if changes.incomplete || is_replicated_remotely(&self.context).await {
+                changes.outcome = GlobalOutcome::Kept;
+            }
+        }
+
+        let current = view.load();
+        add_changes(&mut changes, snapshot.acl().global(), current.acl().global(), describe);
+        add_changes(&mut changes, snapshot.config_entries(), current.config_entries(), |_| None);
+        changes
+    }
+
+    /// Returns whether another datacenter is lost, or this server has yet to join the federation.
+    fn misses_datacenters(&self) -> bool {
+        let Some(federation) = &self.context.federation else { return false };
+        let remote = self.context.remote_datacenters();
+        (self.joins_wan && remote.is_empty()) || remote.iter().any(|dc| federation.is_lost(dc))
+    }
+}
+
+fn describe(definition: &AclDefinition) -> Option<&Text> {
+    definition.as_token().map(|token| &token.description).or(definition.unique_name())
+}
+
+fn add_changes<D: RecordDefinition>(
+    changes: &mut GlobalChanges,
+    saved: &RecordTable<D>,
+    current: &RecordTable<D>,
+    describe: fn(&D) -> Option<&Text>,
+) {
+    let entry = |record: &Record<D>| ChangedRecord {
+        kind: record.definition.kind().to_string(),
+        name: record.definition.name().to_string(),
+        description: describe(&record.definition).map(Text::to_string).unwrap_or_default(),
+    };
+    for record in current.all() {
+        match saved.get(record.definition.kind(), record.definition.name()) {
+            None => changes.created.push(entry(record)),
+            Some(earlier) if earlier.definition != record.definition => {
+                changes.changed.push(entry(record))
+            }
+            Some(_) => {}
+        }
+    }
+    for record in saved.all() {
+        if current.get(record.definition.kind(), record.definition.name()).is_none() {
+            changes.deleted.push(entry(record));
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Restoring a backup of the primary datacenter: what happens to the global records.
+
+use hyper::StatusCode;
+use serde_json::json;
+use tests::harness::{
+    agent::AgentProcess,
+    cluster::{Cluster, DatacenterSpec},
+    timeouts, until,
+};
+
+const ENTRY: &str = "/v1/config/service-defaults";
+
+/// Returns the standard output and the standard error of a command in dc1.
+fn run(cluster: &Cluster, args: &[&str]) -> (String, String) {
+    let (code, out, err) = cluster.agents[0].run(args);
+    assert_eq!(code, Some(0), "{out}{err}");
+    (out, err)
+}
+
+async fn write(cluster: &Cluster, name: &str) {
+    let entry = json!({ "Kind": "service-defaults", "Name": name });
+    cluster.agents[0].client().put("/v1/config", entry.to_string()).await.unwrap().ok().unwrap();
+}
+
+/// Waits until both datacenters have the entry `present`, and not the entry `absent`.
+async fn wait_for(cluster: &Cluster, present: &str, absent: &str) {
+    for agent in &cluster.agents {
+        for (name, status) in [(present, StatusCode::OK), (absent, StatusCode::NOT_FOUND)] {
+            until(timeouts::RECOVERY, name, async || {
+                match agent.client().get(&format!("{ENTRY}/{name}")).await {
+                    Ok(response) if response.status == status => Ok(()),
+                    other => Err(format!("{other:?}")),
+                }
+            })
+            .await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rebuilt_primary_keeps_newer_global_records_unless_the_operator_asks_for_the_old_ones() {
+    let mut cluster =
+        Cluster::plan(&["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 }));
+    for agent in &mut cluster.agents {
+        agent.configure(json!({ "primary_datacenter": "dc1" }));
+    }
+    cluster.launch().await;
+    let client = cluster.agents[0].client();
+    let backup = cluster.dir().join("dc1.snap").display().to_string();
+    write(&cluster, "old").await;
+    client.kv_put("colour", "blue").await.unwrap();
+    run(&cluster, &["snapshot", "save", &backup]);
+    client.delete(&format!("{ENTRY}/old")).await.unwrap().ok().unwrap();
+    write(&cluster, "new").await;
+    let changes = "\n  created  service-defaults/new\n  deleted  service-defaults/old\n";
+
+    let (preview, _) = run(&cluster, &["snapshot", "restore", "-dry-run", &backup]);
+    assert!(
+        preview.ends_with(&format!("would be undone in all datacenters:{changes}")),
+        "{preview}"
+    );
+    wait_for(&cluster, "new", "old").await;
+
+    // The new cluster starts before it can reach dc2.
+    cluster.agents.iter_mut().for_each(AgentProcess::kill);
+    std::fs::remove_dir_all(cluster.agents[0].data_dir()).unwrap();
+    cluster.run(0).await;
+    cluster.leader("dc1", None).await;
+    let (_, skipped) = run(&cluster, &["snapshot", "restore", &backup]);
+    assert!(skipped.contains("datacenters that cannot be reached now"), "{skipped}");
+
+    cluster.run(1).await;
+    wait_for(&cluster, "new", "old").await;
+    let (_, kept) = run(&cluster, &["snapshot", "restore", &backup]);
+    assert!(kept.contains(&format!("were kept:{changes}")), "{kept}");
+    assert!(cluster.agents[0].client().kv_get("colour").await.unwrap().is_some());
+    wait_for(&cluster, "new", "old").await;
+
+    let (_, undone) = run(&cluster, &["snapshot", "restore", "-global-records", &backup]);
+    assert!(undone.ends_with(&format!("were undone in all datacenters:{changes}")), "{undone}");
+    wait_for(&cluster, "old", "new").await;
+}

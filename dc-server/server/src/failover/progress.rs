@@ -34,6 +34,7 @@ use state::failovers::{CeilingCause, ReturnPhase, StoredCeiling};
 use super::{
     candidate::Candidate,
     ceiling::{Ceiling, TargetStatus, ceilings},
+    comparison::Comparison,
     shares::{EPSILON, divide, intact_share},
 };
 
@@ -121,19 +122,19 @@ pub fn permit_return(Candidate { stored, status, .. }: &Candidate) -> Option<Sto
 }
 
 /// While the requested target has recovered and only waits for an operator, holds back the substitutes that wait for an
-/// operator in their own datacenters. Otherwise two healthy datacenters would send their callers to each other. If all
+/// operator in their own datacenters. Otherwise two working datacenters would send their callers to each other. If all
 /// targets wait, the first one answers.
-pub fn adopt_waits(
-    policy: &FailoverPolicy,
+pub(super) fn adopt_waits(
+    comparison: Comparison<'_>,
     candidates: &mut [Candidate],
     waiting: &BTreeSet<Text>,
 ) {
-    let Candidate { stored, status, .. } = &candidates[0];
-    let has_recovered = status.is_complete(policy);
-    let only_waits =
-        has_recovered && stored.as_ref().is_some_and(|it| needs_permission(policy, it));
+    let policy = comparison.policy;
+    let has_recovered = is_complete_without_remote_waits(comparison, candidates);
+    let only_waits = has_recovered
+        && candidates[0].stored.as_ref().is_some_and(|it| needs_permission(policy, it));
     for Candidate { name, status, stored, .. } in &mut candidates[1..] {
-        if only_waits && waiting.contains(name) && status.is_complete(policy) {
+        if only_waits && waiting.contains(name) && status.is_usable() {
             let cause = CeilingCause::RemoteWait;
             *stored = Some(StoredCeiling {
                 target: name.clone(),
@@ -146,6 +147,23 @@ pub fn adopt_waits(
         stored.take_if(|stored| stored.cause == CeilingCause::RemoteWait && !has_recovered);
         *status = status.with_stored(stored.as_ref());
     }
+}
+
+/// Returns whether the requested target is complete, as if [`adopt_waits`] held no substitute back. Holding one back
+/// changes the loads, and with them whether a target counts as complete. So the decision must not see its own result.
+fn is_complete_without_remote_waits(comparison: Comparison<'_>, candidates: &[Candidate]) -> bool {
+    let is_held_back = |candidate: &Candidate| {
+        candidate.stored.as_ref().is_some_and(|stored| stored.cause == CeilingCause::RemoteWait)
+    };
+    if !candidates.iter().any(is_held_back) {
+        return candidates[0].status.is_complete(comparison.policy);
+    }
+
+    let status =
+        |it: &Candidate| if is_held_back(it) { it.status.with_stored(None) } else { it.status };
+    let mut statuses = Vec::from_iter(candidates.iter().map(status));
+    comparison.exempt(&mut statuses);
+    statuses[0].is_complete(comparison.policy)
 }
 
 /// Returns whether the ceiling of the target at index `at` must be stored: it moves lookups, or it
@@ -187,7 +205,7 @@ fn cause(policy: &FailoverPolicy, candidate: &Candidate, present: &Ceiling) -> C
     let Some(stored) = stored else { return found };
     match (stored.cause, found) {
         (CeilingCause::Deployment, _) | (CeilingCause::Errors, CeilingCause::Errors) => found,
-        (CeilingCause::RemoteWait, CeilingCause::Deployment) => CeilingCause::RemoteWait,
+        (CeilingCause::RemoteWait, _) => CeilingCause::RemoteWait,
         (_, CeilingCause::Deployment) if lacks_instances && !needs_permission(policy, stored) => {
             found
         }

@@ -209,7 +209,7 @@ impl RecordFacts<'_> {
     ) -> Vec<StoredCeiling> {
         let policy = &targets.plan.policy;
         if let Some(survey) = self.survey {
-            adopt_waits(policy, &mut targets.candidates, &survey.waiting);
+            adopt_waits(targets.plan.comparison(), &mut targets.candidates, &survey.waiting);
         }
         let mut ceilings = advance(policy, &targets.candidates, memory, self.now);
         ceilings.retain(|stored| !self.is_removed(&stored.target));

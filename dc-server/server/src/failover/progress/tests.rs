@@ -5,7 +5,6 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::failover::{
-    comparison::Comparison,
     fixture::{candidate, dc},
     shares::{
         percent,
@@ -55,9 +54,20 @@ impl Timeline {
         };
         let mut candidates = Vec::from_iter((1..).zip(&self.statuses).map(with_record));
         let mut statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
-        Comparison { policy: &self.policy, listed_after: Some(0) }.exempt(&mut statuses);
+        self.comparison().exempt(&mut statuses);
         candidates.iter_mut().zip(statuses).for_each(|(it, status)| it.status = status);
         candidates
+    }
+
+    fn comparison(&self) -> Comparison<'_> {
+        Comparison { policy: &self.policy, listed_after: Some(0) }
+    }
+
+    /// Decides again, after the leader has learned that dc2 waits for an operator too.
+    fn adopt_wait_of_dc2(&mut self) {
+        let mut candidates = self.candidates();
+        adopt_waits(self.comparison(), &mut candidates, &["web in dc2".into()].into());
+        self.stored = advance(&self.policy, &candidates, &mut self.memory, Duration::ZERO);
     }
 
     fn permit(&mut self) {
@@ -195,10 +205,29 @@ fn a_target_that_waits_for_an_operator_avoids_substitutes_that_do_the_same() {
     let mut timeline = Timeline::manual();
     timeline.at(0, [0, 30, 30]);
     assert_eq!(timeline.at(1, [30, 30, 30]), [0, 100, 0]);
-    let mut candidates = timeline.candidates();
-    adopt_waits(&timeline.policy, &mut candidates, &["web in dc2".into()].into());
-    timeline.stored = advance(&timeline.policy, &candidates, &mut timeline.memory, Duration::ZERO);
+    timeline.adopt_wait_of_dc2();
     assert_eq!(timeline.at(1000, [30, 30, 30]), [0, 0, 100]);
+}
+
+#[test]
+fn a_waiting_substitute_is_also_avoided_if_it_lacks_instances() {
+    let mut timeline = Timeline::manual();
+    timeline.at(0, [0, 30]);
+    assert_eq!(timeline.at(1, [30, 10]), [0, 100]);
+    timeline.adopt_wait_of_dc2();
+    assert_eq!(timeline.at(2, [30, 10]), [100, 0]);
+}
+
+#[test]
+fn lookups_do_not_swing_between_a_waiting_substitute_and_the_next_one() {
+    let mut timeline = Timeline::manual();
+    let with_local = |healthy| [sized(healthy, 10, 1), sized(5, 5, 1), sized(10, 10, 1)];
+    timeline.advance(0, &with_local(0));
+    timeline.advance(1, &with_local(5));
+    for now in 2..6 {
+        timeline.adopt_wait_of_dc2();
+        assert_eq!(timeline.advance(now, &with_local(5)), [0, 0, 100], "at {now} s");
+    }
 }
 
 #[test]
@@ -209,10 +238,7 @@ fn two_partial_moves_that_wait_for_an_operator_do_not_cross() {
     timeline.at(1, [30, 15]);
     let mut with_remote_wait = |healthy: [usize; 2]| {
         timeline.at(2, healthy);
-        let mut candidates = timeline.candidates();
-        adopt_waits(&timeline.policy, &mut candidates, &["web in dc2".into()].into());
-        timeline.stored =
-            advance(&timeline.policy, &candidates, &mut timeline.memory, Duration::ZERO);
+        timeline.adopt_wait_of_dc2();
         timeline.at(2, healthy)
     };
     assert_eq!(with_remote_wait([30, 30]), [100, 0]);

@@ -181,7 +181,6 @@ impl NodeStart {
         let search = self.cluster_search(&link, &pool, federation.as_ref());
         let agreement = BootstrapAgreement::new(search);
         let tasks = self.leader_config(autopilot);
-        let expect = tasks.expect;
         let tasks = LeaderTasks::new(tasks, &raft, (&pool, federation.as_ref()), &link, &agreement);
         tokio::spawn(tasks.run());
         let gossip_keys = dispatch.keyring.in_use().clone();
@@ -192,7 +191,7 @@ impl NodeStart {
             raft: raft.clone(),
             pool: pool.clone(),
             agreement,
-            expect,
+            expect: Some(self.bootstrap_expect),
             federation: federation.clone(),
             replies: LinkReplies::default(),
         };

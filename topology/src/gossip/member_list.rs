@@ -294,12 +294,12 @@ impl MemberList {
         self.peers.get(&addr).is_some_and(|peer| peer.active)
     }
 
-    /// Tells whether SWIM knows a later process at the address of `process`. Responses from the
-    /// address then say nothing about the node of `process`, which may have moved.
-    fn is_replaced(&self, process: SwimIdentity) -> bool {
-        self.peers.get(&process.addr).is_some_and(|peer| {
-            peer.boot > process.boot && !is_same_process(peer.boot, process.boot)
-        })
+    /// Tells whether SWIM knows a later process at the address of `node`. Responses from the address
+    /// then say nothing about `node`, which may have moved.
+    fn is_replaced(&self, node: SwimIdentity) -> bool {
+        self.peers
+            .get(&node.addr)
+            .is_some_and(|peer| peer.boot > node.boot && !is_same_process(peer.boot, node.boot))
     }
 
     /// Tells whether the process that wrote a record responds, and not merely its address.
@@ -311,9 +311,9 @@ impl MemberList {
     /// responds. The status alone is not enough: a member is also listed as alive between the start
     /// of another node at its address and the arrival of that node's record.
     fn is_in_use(&self, entry: &MemberEntry) -> bool {
-        let process = SwimIdentity { addr: entry.member.profile.addr, boot: entry.stamp.boot };
+        let node = SwimIdentity { addr: entry.member.profile.addr, boot: entry.stamp.boot };
         matches!(entry.member.status, MemberStatus::Alive | MemberStatus::Leaving)
-            && !self.is_replaced(process)
+            && !self.is_replaced(node)
     }
 
     /// Returns the record of the member at an address, with the highest known boot number: SWIM may

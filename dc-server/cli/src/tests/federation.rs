@@ -134,7 +134,7 @@ const LEFT_BEHIND: &str = r#"[{"Kind":"auth-method","Text":"auth method pods sta
 
 #[test]
 fn status_prints_the_primary_and_what_was_restored_there() {
-    let status = r#"{"Datacenter":"dc1","Server":"a1","Datacenters":[],"Matrix":[],
+    let status = r#"{"Datacenter":"dc1","Server":"a1","Datacenters":[{"Name":"dc2","Health":"healthy"}],"Matrix":[],
         "Primary":{"Datacenter":"dc2","Epoch":1,"Restored":["service-resolver/web","acl-policy/ops"]}}"#;
     assert_exchange(
         &["federation", "status"],
@@ -145,9 +145,11 @@ fn status_prints_the_primary_and_what_was_restored_there() {
             > GET /v1/federation/promote/dc2
             As seen by a1 in dc1:
 
-            Datacenter  Health  For  RTT  Leader  Up  Mirror  Breaker  Requests  Evidence
+            Datacenter  Health   For  RTT  Leader  Up   Mirror  Breaker  Requests  Evidence
+            dc2         healthy  -    -    -       0/0  -       -        -
 
-            From \ To
+            From \ To  dc2
+            dc2        -
 
             Primary datacenter: dc2 (promotion 1)
             Changes that only dc1 had, restored there: service-resolver/web, acl-policy/ops

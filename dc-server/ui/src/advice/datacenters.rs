@@ -490,7 +490,7 @@ mod tests {
 
     #[test]
     fn failed_servers_of_the_own_datacenter_are_a_problem() {
-        let mut status = status(&[], &json!([]));
+        let mut status = status(&[("dc2", "healthy")], &json!([]));
         status.datacenters[0].servers[1].path = "down".to_owned();
         assert_eq!(titles(&status), ["1 of 2 servers of dc1 is down"]);
     }

@@ -7,15 +7,18 @@
 use api::{
     acl_record::AclDefinition,
     catalog::Text,
-    rpc::snapshot::{ChangedRecord, GlobalChanges, GlobalOutcome},
+    rpc::{
+        Answer, Operation, RecordRead, RpcRequest,
+        snapshot::{ChangedRecord, GlobalChanges, GlobalOutcome},
+    },
 };
 use state::{
     ReplicatedState,
-    record_table::{Record, RecordDefinition, RecordTable},
+    record_table::{Record, RecordDefinition, RecordTable, RecordText},
 };
+use topology::Datacenter;
 
 use super::Snapshots;
-use crate::federation::primary::replication::is_replicated_remotely;
 
 impl Snapshots {
     /// Returns what restoring a snapshot in the primary datacenter does to the global records.
@@ -33,7 +36,7 @@ impl Snapshots {
             GlobalChanges { outcome: GlobalOutcome::Undone, ..GlobalChanges::default() };
         if is_of_other_cluster && !is_forced {
             changes.incomplete = self.misses_datacenters();
-            if changes.incomplete || is_replicated_remotely(&self.context).await {
+            if changes.incomplete || self.is_replicated_remotely().await {
                 changes.outcome = GlobalOutcome::Kept;
             }
         }
@@ -42,6 +45,33 @@ impl Snapshots {
         add_changes(&mut changes, snapshot.acl().global(), current.acl().global(), describe);
         add_changes(&mut changes, snapshot.config_entries(), current.config_entries(), |_| None);
         changes
+    }
+
+    /// Returns whether another datacenter has global records. A datacenter that does not answer counts
+    /// as having some.
+    async fn is_replicated_remotely(&self) -> bool {
+        let context = &self.context;
+        let remote = context.remote_datacenters();
+        let state = context.raft.view().load();
+        if !state.config_entries().is_empty() || !state.acl().global().is_empty() {
+            return !remote.is_empty();
+        }
+
+        // A rebuilt primary may not have got the records back yet.
+        let is_empty = |answer: &Answer| {
+            RecordTable::<RecordText>::decode(&answer.body).is_ok_and(|table| table.is_empty())
+        };
+        for read in [Operation::CONFIG_REPLICATE, Operation::Read(RecordRead::AclReplicate)] {
+            let request = |dc: &Datacenter| RpcRequest {
+                dc: Some(dc.clone()),
+                ..context.internal_request(read.clone())
+            };
+            let answers = context.ask_datacenters(&remote, request).await;
+            if !answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(is_empty)) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns whether another datacenter is lost, or this server has yet to join the federation.

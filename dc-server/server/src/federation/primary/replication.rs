@@ -24,7 +24,7 @@ use api::{
     acl_record::AclDefinition,
     catalog::Text,
     config_entry::ConfigEntryDefinition,
-    rpc::{Answer, Operation, RecordWrite, RpcError, RpcRequest},
+    rpc::{Operation, RecordWrite, RpcError},
 };
 use futures::future::join_all;
 use lan_agent::servers::rpc_client::RpcClient;
@@ -37,7 +37,6 @@ use wan_federation::health::timeline::{TimelineEventKind, TimelineNote};
 
 use crate::{acl::replication_status::ReplicationStatus, context::Context};
 use follower::{PrimaryFollower, ReplicationContext};
-use plan::TableOrigin;
 use table::ReplicatedTable;
 
 /// Delay before a configured entry is written again.
@@ -147,34 +146,6 @@ pub async fn copy_once(
         copied.map_err(|error| RpcError::Failed(error.to_string()))?;
     }
     Ok(())
-}
-
-/// Returns whether another datacenter has configuration entries or global ACL records. A datacenter
-/// that does not answer counts as having some.
-pub(crate) async fn is_replicated_remotely(server: &Context) -> bool {
-    let remote = server.remote_datacenters();
-    let state = server.raft.view().load();
-    if !state.config_entries().is_empty() || !state.acl().global().is_empty() {
-        return !remote.is_empty();
-    }
-
-    // A rebuilt primary may not have got the records back yet.
-    for table in [ReplicatedTable::ConfigEntries, ReplicatedTable::Acl] {
-        let request = |dc: &Datacenter| RpcRequest {
-            dc: Some(dc.clone()),
-            ..server.internal_request(table.read())
-        };
-        let is_empty = |answer: &Answer| {
-            let compared =
-                table.compare(&state, TableOrigin::Unknown, &answer.body, answer.meta.index);
-            compared.is_ok_and(|compared| compared.plan.pull.changes() == 0)
-        };
-        let answers = server.ask_datacenters(&remote, request).await;
-        if !answers.iter().all(|(_, answer)| answer.as_ref().is_ok_and(is_empty)) {
-            return true;
-        }
-    }
-    false
 }
 
 /// Reports changes that only this datacenter had, after they were restored in the primary one.

@@ -5,7 +5,8 @@
 //! snapshot would make revoked tokens valid again everywhere.
 
 use api::{
-    acl_record::AclDefinition,
+    acl::ANONYMOUS_ACCESSOR,
+    acl_record::{AclDefinition, TOKEN, builtin},
     catalog::Text,
     rpc::{
         Answer, Operation, RecordRead, RpcRequest,
@@ -44,6 +45,7 @@ impl Snapshots {
         let current = view.load();
         add_changes(&mut changes, snapshot.acl().global(), current.acl().global(), describe);
         add_changes(&mut changes, snapshot.config_entries(), current.config_entries(), |_| None);
+        correct_builtins(&mut changes, snapshot, &current);
         changes
     }
 
@@ -79,6 +81,29 @@ impl Snapshots {
         let Some(federation) = &self.context.federation else { return false };
         let remote = self.context.remote_datacenters();
         (self.joins_wan && remote.is_empty()) || remote.iter().any(|dc| federation.is_lost(dc))
+    }
+}
+
+/// Built-in records exist without being stored, so they are never created or deleted. But the anonymous
+/// token may have gained or lost permissions.
+fn correct_builtins(
+    changes: &mut GlobalChanges,
+    saved: &ReplicatedState,
+    current: &ReplicatedState,
+) {
+    let permissions = |state: &ReplicatedState| {
+        let stored = state.acl().stored(TOKEN, ANONYMOUS_ACCESSOR);
+        let token = stored.and_then(|record| record.definition.as_token());
+        token.map(|token| (token.grants.clone(), token.roles.clone())).unwrap_or_default()
+    };
+    let is_changed = permissions(saved) != permissions(current);
+
+    for records in [&mut changes.created, &mut changes.deleted] {
+        let builtins =
+            records.extract_if(.., |record| builtin(&record.kind, &record.name).is_some());
+        changes
+            .changed
+            .extend(builtins.filter(|record| is_changed && record.name == ANONYMOUS_ACCESSOR));
     }
 }
 

@@ -27,7 +27,8 @@
 # make guides            run the commands of the guides
 # make compare           run generated requests, configurations and commands with this build, the last two releases and
 #                        Consul; ONLY selects endpoints
-# make migration-test    move a datacenter from Consul to Causeway and back, with the commands of docs/start/migration.md
+# make migration-test    move a datacenter from Consul to Causeway and back, and run Causeway beside Consul, with the
+#                        commands of docs/start/migration.md and docs/start/beside-consul.md
 # make upgrade-test      upgrade from each release under load, and open its data
 # make aws-test          test auto-join and snapshots in S3 against moto
 # make alerts            trigger every alert of docs/examples
@@ -240,6 +241,7 @@ migration-test: tested
 	@tests/tools/install.sh migration
 	$(if $(CONSUL),,tests/bench/get_peers.sh consul)
 	tests/migration.py $(TESTED)
+	tests/beside_consul.py $(TESTED)
 
 upgrade-test: tested nextest
 	tests/upgrade/run.sh $(TESTED)

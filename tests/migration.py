@@ -37,6 +37,7 @@ from migration_records import Changer
 from migration_vault import Vault
 
 ROOT = Path(__file__).resolve().parent.parent
+SCRIPT = Path(sys.argv[0]).name
 SERVERS = ["10.1.0.1", "10.1.0.2", "10.1.0.3"]
 CLIENTS = ["10.1.1.1", "10.1.1.2"]
 OPERATOR = "10.1.2.1"
@@ -74,16 +75,16 @@ esac
 }
 
 
-def connect_machines():
+def connect_machines(machines):
     """Gives each machine a network namespace, on one bridge."""
-    commands = ["link set lo up", "link add lan up type bridge", f"address add {OPERATOR}/16 dev lan"]
-    for number, address in enumerate(SERVERS + CLIENTS):
+    commands = ["link set lo up", "link add lan up type bridge", f"address add {OPERATOR}/8 dev lan"]
+    for number, address in enumerate(machines):
         commands += [
             f"netns add {address}",
             f"link add port{number} up master lan type veth peer name eth0 netns {address}",
             f"-n {address} link set lo up",
             f"-n {address} link set eth0 up",
-            f"-n {address} address add {address}/16 dev eth0",
+            f"-n {address} address add {address}/8 dev eth0",
         ]
     subprocess.run(["mount", "-t", "tmpfs", "none", "/run"], check=True)
     for command in commands:
@@ -133,9 +134,9 @@ class Api:
         return json.loads(text)
 
 
-def until(what, condition):
+def until(what, condition, timeout=TIMEOUT):
     """Repeats the condition until it is true, and returns its value."""
-    end, reason = time.monotonic() + TIMEOUT, "not yet"
+    end, reason = time.monotonic() + timeout, "not yet"
     while time.monotonic() < end:
         try:
             if value := condition():
@@ -143,7 +144,7 @@ def until(what, condition):
         except (OSError, ValueError, http.client.HTTPException) as error:
             reason = error
         time.sleep(0.2)
-    raise SystemExit(f"migration.py: timed out after {TIMEOUT} s: {what}: {reason}")
+    raise SystemExit(f"{SCRIPT}: timed out after {timeout} s: {what}: {reason}")
 
 
 def fail(reason):
@@ -152,7 +153,7 @@ def fail(reason):
 
 def check(what, found, expected):
     if found != expected:
-        raise SystemExit(f"migration.py: {what}: expected {expected!r}, found {found!r}")
+        raise SystemExit(f"{SCRIPT}: {what}: expected {expected!r}, found {found!r}")
 
 
 class Writer(threading.Thread):
@@ -232,16 +233,16 @@ class LockHolder(threading.Thread):
 
 
 class Shell:
-    """Runs the commands of the page in one shell, section by section."""
+    """Runs the commands of a page in one shell, section by section."""
 
-    def __init__(self, directory, environment):
-        text = (ROOT / "docs/start/migration.md").read_text()
+    def __init__(self, page, directory, environment):
+        text = (ROOT / page).read_text()
         sections = re.split(r"^## (.*)$", text, flags=re.M)
         blocks = lambda language, body: re.findall(rf"^```{language}\n(.*?)^```$", body, flags=re.M | re.S)
         self.sections = {
             title: "".join(blocks("sh", body)) for title, body in zip(sections[1::2], sections[2::2])
         }
-        files = [re.match(r"# (\S+)\n", body) and body for body in blocks("hcl", text)]
+        files = [re.match(r"# (\S+)\n", body) and body for body in blocks("(?:hcl|ini)", text)]
         self.files = {re.match(r"# (\S+)\n", body)[1]: body for body in files if body}
         self.process = subprocess.Popen(
             ["bash", "-eu"], cwd=directory, env=environment, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE
@@ -257,7 +258,7 @@ class Shell:
                 return
             if not line.startswith(("  key load/", "  key vault/")):
                 print(f"    {line}", end="", flush=True)
-        raise SystemExit(f"migration.py: the commands of {title!r} failed")
+        raise SystemExit(f"{SCRIPT}: the commands of {title!r} failed")
 
 
 def resolve(address, name):
@@ -269,26 +270,30 @@ def resolve(address, name):
         return struct.unpack(">6H", client.recv(4096)[:12])[3]
 
 
+def install_programs(work, scripts, binary, consul):
+    """Fills the directory `bin`, and returns an environment that uses it."""
+    (work / "bin").mkdir()
+    for name, script in scripts.items():
+        (work / "bin" / name).write_text(f"#!/usr/bin/env bash\n{script}")
+        (work / "bin" / name).chmod(0o755)
+    (work / "bin/causeway").symlink_to(binary)
+    (work / "bin/consul").symlink_to(consul)
+    return {"PATH": f"{work}/bin:{os.environ['PATH']}:/usr/sbin", "MACHINES": str(work), "HOME": str(work)}
+
+
 class Datacenter:
     """The machines, and the applications on the two clients."""
 
     def __init__(self, work, binary, consul):
         self.work = work
-        (work / "bin").mkdir()
-        for name, script in PROGRAMS.items():
-            (work / "bin" / name).write_text(f"#!/usr/bin/env bash\n{script}")
-            (work / "bin" / name).chmod(0o755)
-        (work / "bin/causeway").symlink_to(binary)
-        (work / "bin/consul").symlink_to(consul)
-        environment = {"PATH": f"{work}/bin:{os.environ['PATH']}:/usr/sbin", "MACHINES": str(work), "HOME": str(work)}
-        self.environment = environment
-        self.shell = Shell(work, environment)
+        self.environment = install_programs(work, PROGRAMS, binary, consul)
+        self.shell = Shell("docs/start/migration.md", work, self.environment)
 
     def call(self, *command):
         """Runs a program, and returns its output."""
         run = subprocess.run(command, cwd=self.work, env=self.environment, text=True, capture_output=True)
         if run.returncode:
-            raise SystemExit(f"migration.py: {' '.join(command)}: {run.stdout}{run.stderr}")
+            raise SystemExit(f"{SCRIPT}: {' '.join(command)}: {run.stdout}{run.stderr}")
         return run.stdout
 
     def configure(self):
@@ -514,7 +519,7 @@ def migrate(work, binary, consul, vault):
         check("locks with two holders", LockHolder.overlaps, 0)
         check("answers without an instance", catalog.incomplete, 0)
         if interruption > INTERRUPTION_MAX:
-            raise SystemExit(f"migration.py: longer than {INTERRUPTION_MAX} s")
+            raise SystemExit(f"{SCRIPT}: longer than {INTERRUPTION_MAX} s")
 
     def switch(section, what, port):
         for writer in writers:
@@ -544,23 +549,25 @@ def migrate(work, binary, consul, vault):
     print(f"{changer.changes} changes of records and {vault.version} of Vault's secret; none was lost")
 
 
-def main():
-    binary = Path(sys.argv[1]).resolve()
+def find_consul():
     peers = os.environ.get("PEERS") or Path(__file__).resolve().parent.parent / "target/peers"
     consul = Path(os.environ.get("CONSUL") or f"{peers}/consul/usr/bin/consul")
     if not consul.exists():
-        raise SystemExit(f"migration.py: {consul} is missing: run tests/bench/get_peers.sh consul, or set CONSUL")
-    vault = shutil.which("vault", path=f"{os.environ['PATH']}:{ROOT}/target/tools/bin")
-    if not vault:
-        raise SystemExit("migration.py: vault is missing: run tests/tools/install.sh migration")
+        raise SystemExit(f"{SCRIPT}: {consul} is missing: run tests/bench/get_peers.sh consul, or set CONSUL")
+    return consul
+
+
+@contextlib.contextmanager
+def isolated(machines):
+    """Restarts the script in namespaces of its own, and provides a directory. Prints the logs after a failure."""
     if "ISOLATED" not in os.environ:
         # Ends all processes with this one.
         isolate = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        os.execvpe("unshare", [*isolate, sys.executable, __file__, str(binary)], os.environ | {"ISOLATED": "1"})
-    connect_machines()
+        os.execvpe("unshare", [*isolate, sys.executable, *sys.argv], os.environ | {"ISOLATED": "1"})
+    connect_machines(machines)
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as work:
         try:
-            migrate(Path(work), binary, consul, vault)
+            yield Path(work)
         except BaseException:
             for log in [*Path(work).glob("*/*.log"), *Path(work).glob("*.log")]:
                 lines = log.read_text(errors="replace").splitlines()[-15:]
@@ -570,6 +577,15 @@ def main():
             for file in Path(work).glob("*/*.pid"):
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(int(file.read_text()), signal.SIGKILL)
+
+
+def main():
+    binary, consul = Path(sys.argv[1]).resolve(), find_consul()
+    vault = shutil.which("vault", path=f"{os.environ['PATH']}:{ROOT}/target/tools/bin")
+    if not vault:
+        raise SystemExit("migration.py: vault is missing: run tests/tools/install.sh migration")
+    with isolated(SERVERS + CLIENTS) as work:
+        migrate(work, binary, consul, vault)
 
 
 if __name__ == "__main__":

@@ -71,7 +71,7 @@ const APPLICATION_RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_THRESHOLD: u32 = 256;
 
 /// Built-in drills: name and text, in the order of `causeway drill all`.
-const EMBEDDED: [(&str, &str); 39] = [
+const EMBEDDED: [(&str, &str); 40] = [
     ("lose-leader", include_str!("../../definitions/lose-leader.toml")),
     ("lose-server", include_str!("../../definitions/lose-server.toml")),
     ("lose-datacenter", include_str!("../../definitions/lose-datacenter.toml")),
@@ -106,6 +106,7 @@ const EMBEDDED: [(&str, &str); 39] = [
     ("maintenance", include_str!("../../definitions/maintenance.toml")),
     ("practise-loss", include_str!("../../definitions/practise-loss.toml")),
     ("partial-return", include_str!("../../definitions/partial-return.toml")),
+    ("cold-start", include_str!("../../definitions/cold-start.toml")),
     ("block-applications", include_str!("../../definitions/block-applications.toml")),
     ("blocked-path", include_str!("../../definitions/blocked-path.toml")),
     ("failing-datacenter", include_str!("../../definitions/failing-datacenter.toml")),

@@ -195,7 +195,10 @@ pub(super) fn select(
         let names = inventory.entry(dc.clone()).or_default();
         names.leader = leaders.get(dc).cloned();
         let servers_min = match selector.selection {
-            NodeSelection::All | NodeSelection::Named(_) | NodeSelection::Clients => 0,
+            NodeSelection::All
+            | NodeSelection::Named(_)
+            | NodeSelection::Clients
+            | NodeSelection::Applications => 0,
             NodeSelection::Servers | NodeSelection::Leader | NodeSelection::Quorum => 1,
             NodeSelection::Follower => 2,
             NodeSelection::Minority => 3,

@@ -29,6 +29,9 @@ pub enum NodeSelection {
     /// `server-*.dc2` and `client-*.dc2` in a Compose project, whose agents have any names.
     Servers,
     Clients,
+    /// `applications.dc2` in a plan: the client agents, instances and proxies, but no servers or
+    /// gateways.
+    Applications,
     /// `leader.dc2`: the current leader.
     Leader,
     /// `follower.dc2`: one server that is not the leader.
@@ -125,6 +128,7 @@ impl NodeSelector {
         };
         let dc = context.find_datacenter(dc)?;
         let has_containers = matches!(context.names, KnownNames::Containers(_));
+        let is_plan = matches!(context.names, KnownNames::Plan);
         let selection = match selection {
             None => NodeSelection::All,
             Some("leader") => NodeSelection::Leader,
@@ -132,6 +136,7 @@ impl NodeSelector {
             Some("lock-holder") => NodeSelection::LockHolder,
             Some("quorum") => NodeSelection::Quorum,
             Some("minority") => NodeSelection::Minority,
+            Some("applications") if is_plan => NodeSelection::Applications,
             Some("server-*") if has_containers => NodeSelection::Servers,
             Some("client-*") if has_containers => NodeSelection::Clients,
             Some(name) => NodeSelection::Named(name.to_owned()),
@@ -174,6 +179,10 @@ impl NodeSelector {
             }
             NodeSelection::Servers => members.servers.clone(),
             NodeSelection::Clients => members.clients.clone(),
+            NodeSelection::Applications => {
+                let programs = members.instances.iter().chain(members.proxies.keys());
+                members.clients.iter().chain(programs).cloned().collect()
+            }
             NodeSelection::Leader => leader_first(1),
             NodeSelection::Follower => leader_first(2).split_off(1.min(servers.saturating_sub(1))),
             NodeSelection::LockHolder => {
@@ -200,6 +209,7 @@ impl std::fmt::Display for NodeSelector {
             NodeSelection::Named(pattern) => write!(f, "{pattern}.{dc}"),
             NodeSelection::Servers => write!(f, "server-*.{dc}"),
             NodeSelection::Clients => write!(f, "client-*.{dc}"),
+            NodeSelection::Applications => write!(f, "applications.{dc}"),
             NodeSelection::Leader => write!(f, "leader.{dc}"),
             NodeSelection::Follower => write!(f, "follower.{dc}"),
             NodeSelection::LockHolder => write!(f, "lock-holder.{dc}"),
@@ -245,6 +255,12 @@ mod tests {
         assert_eq!(selected(NodeSelection::LockHolder, &members), "server-3.a");
         assert_eq!(selected(NodeSelection::Quorum, &members), "server-1.a server-2.a");
         assert_eq!(selected(NodeSelection::Minority, &members), "client-1.a server-2.a");
+    }
+
+    #[test]
+    fn applications_exclude_servers_and_gateways() {
+        let members = DatacenterInventory { gateways: vec!["gateway-1".to_owned()], ..inventory() };
+        assert_eq!(selected(NodeSelection::Applications, &members), "client-1.a web-1.a web-2.a");
     }
 
     #[test]

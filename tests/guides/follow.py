@@ -5,6 +5,7 @@ Each page in PAGES gets an empty directory, its own network, and new agents. A b
 saved under this name. Each command of a `console` block must succeed and print the lines that follow it, apart from
 spacing, numbers and IDs; a last line `...` stands for any rest. Commands are repeated until then, because changes take
 a moment to spread. In all other blocks of all guides, the subcommands and options of `causeway` must exist.
+A page in SCRIPTS needs faults or load between its commands, so a script of its own runs them.
 
 Needs curl, dig, jq, ip, Envoy (tests/tools/get_envoy.sh), and permission to create namespaces.
 """
@@ -67,7 +68,6 @@ PAGES = {
     "failover/federation.md": TWO,
     "failover/policies.md": TWO,
     "failover/planned-failover.md": TWO,
-    "failover/lost-datacenter.md": TWO,
     "failover/drills.md": "",
     "mesh/introduction.md": "",
     "mesh/proxies.md": WITH_PROXY,
@@ -78,6 +78,7 @@ PAGES = {
     "operate/monitoring.md": ONE,
     "operate/troubleshooting.md": ONE,
 }
+SCRIPTS = {"failover/lost-datacenter.md": "lost_datacenter.py"}
 
 # Variables last from one command to the next, and an HTTP error is a failure.
 SHELL = """
@@ -93,28 +94,29 @@ def main() -> int:
         case ["--isolated", page]:
             follow(page)
             return 0
-        case [binary, *pages] if set(pages) <= set(PAGES):
+        case [binary, *pages] if set(pages) <= {*PAGES, *SCRIPTS}:
             program = Path(binary).resolve(strict=True)
         case _:
             sys.exit(__doc__)
     guides = [path for folder in FOLDERS for path in sorted((DOCS / folder).glob("*.md"))]
     guides.append(DOCS / "reference/commands.md")
     errors = [f"{path.relative_to(DOCS)}: {error}" for path in guides for error in unknown_words(program, path)]
-    errors += [f"{page}: failed" for page in pages or PAGES if not passes(program, page)]
+    errors += [f"{page}: failed" for page in pages or [*PAGES, *SCRIPTS] if not passes(program, page)]
     print("\n".join(errors) or "all guides passed")
     return 1 if errors else 0
 
 
-def blocks(page: Path) -> Iterator[tuple[str, str]]:
+def blocks(markdown: str) -> Iterator[tuple[str, str]]:
     """Returns the language and the text of each block of code."""
-    for language, text in re.findall(r"(?ms)^ *```(\w*)\n(.*?)^ *```$", page.read_text(encoding="utf-8")):
+    for language, text in re.findall(r"(?ms)^ *```(\w*)\n(.*?)^ *```$", markdown):
         yield language, textwrap.dedent(text)
 
 
 def unknown_words(program: Path, page: Path) -> Iterator[str]:
-    text = "\n".join(text for _, text in blocks(page)).replace("\\\n", " ")
+    markdown = page.read_text(encoding="utf-8")
+    text = "\n".join(text for _, text in blocks(markdown)).replace("\\\n", " ")
     lines = re.findall(r"(?m)(?:^ *|[$|&] |\$\()causeway ([^\n|&;#)]*)", text)
-    lines += re.findall(r"`causeway\s([^`|]*)", page.read_text(encoding="utf-8"))
+    lines += re.findall(r"`causeway\s([^`|]*)", markdown)
     for line in lines:
         command: tuple[str, ...] = ()
         for word in re.sub(r"'[^']*'?| -- .*", "", line).split():
@@ -161,16 +163,23 @@ def passes(program: Path, page: str) -> bool:
 def follow(page: str) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     Path(".variables").touch()
-    found = list(blocks(DOCS / page))
+    if page in SCRIPTS:
+        sys.exit(subprocess.run([sys.executable, "-B", Path(__file__).with_name(SCRIPTS[page])]).returncode)
+
+    found = list(blocks((DOCS / page).read_text(encoding="utf-8")))
     if "console" not in dict(found):
         sys.exit("the page has no console block")
     for language, text in [("console", PAGES[page]), *found]:
         if name := re.match(r"# ([\w-]+\.hcl)\n", text):
             Path(name[1]).write_text(text)
         elif language == "console":
-            for step in re.split(r"(?m)^\$ ", text.replace("\\\n", ""))[1:]:
-                command, _, expected = step.partition("\n")
-                run(command, expected.strip())
+            run_console(text)
+
+
+def run_console(block: str) -> None:
+    for step in re.split(r"(?m)^\$ ", block.replace("\\\n", ""))[1:]:
+        command, _, expected = step.partition("\n")
+        run(command, expected.strip())
 
 
 def run(command: str, expected: str) -> None:

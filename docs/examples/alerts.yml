@@ -8,6 +8,7 @@ groups:
     rules:
       - alert: CausewayDatacenterLost
         expr: count by (dc) (causeway_wan_health{health="lost"} == 1)
+        for: 15s
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.dc }} is lost: {{ $value }} servers of other datacenters cannot reach it"
@@ -30,6 +31,7 @@ groups:
 
       - alert: CausewayServicesFailedOver
         expr: max by (datacenter) (causeway_failover_services or causeway_failover_away) > 0
+        for: 15s
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} services of {{ $labels.datacenter }} have failed over to another datacenter"

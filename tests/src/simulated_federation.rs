@@ -270,6 +270,7 @@ impl SimulatedFederation {
             removals: Vec::new(),
             randomness: Randomness::Seeded,
             detours: Detours::On,
+            detection_time: wan_federation::health::DETECTION_TIME,
         };
         let handler = ServerHandler { id, servers: self.servers, running: self.running.clone() };
         let (federation, runner) =

@@ -110,6 +110,8 @@ pub struct FederationConfig {
     pub removals: Vec<DatacenterRemoval>,
     /// Whether requests may go through other datacenters, and are relayed for them.
     pub detours: Detours,
+    /// At least [`DETECTION_TIME`](crate::health::DETECTION_TIME).
+    pub detection_time: Duration,
 }
 
 /// The source of the link's identifiers and jitter.
@@ -165,7 +167,8 @@ impl Runner {
             handler,
             inbox,
             pool: WanPool::new(engine, endpoint.clone(), me, *start, state),
-            monitor: DatacenterMonitor::new(me, config.boot, wake.clone()),
+            monitor: DatacenterMonitor::new(me, config.boot, wake.clone())
+                .with_detection_time(config.detection_time),
             paths: WanPaths::new(endpoint.clone()),
             local_peers: LocalPeers::new(config.lan, me.name.clone()),
             seeds: Seeds::new(&config.join, config.retry_interval),
@@ -354,9 +357,9 @@ impl Federation {
         self.ask(Message::Events).await
     }
 
-    /// Adds an event to this server's timeline.
-    pub async fn record(&self, event: TimelineNote) -> Result<(), WanPoolError> {
-        self.post(Message::Record(event)).await
+    /// Adds an event to this server's timeline, and returns it with its time and number.
+    pub async fn record(&self, note: TimelineNote) -> Result<TimelineEvent, WanPoolError> {
+        self.ask(|reply| Message::Record(note, reply)).await
     }
 
     /// Returns the datacenter that was last promoted to the primary one, as the other datacenters

@@ -51,6 +51,9 @@ use crate::protocol::heartbeat::Heartbeat;
 /// The number of observers that must agree that a server is down, if there are as many.
 pub const OBSERVERS_MIN: usize = 2;
 
+/// The default for the longest silence that never makes a datacenter lost. The heartbeats permit no shorter one.
+pub const DETECTION_TIME: Duration = Duration::from_secs(1);
+
 /// How long a connection must be down to count. Replacing a connection takes less.
 pub const DOWN_MIN: Duration = Duration::from_millis(400);
 

@@ -155,6 +155,7 @@ struct DatacenterState {
 pub(crate) struct DatacenterMonitor {
     me: ServerKey,
     wake: Arc<Notify>,
+    detection_time: Duration,
     servers: BTreeMap<ServerKey, TrackedServer>,
     peers: PeerObservations,
     datacenters: BTreeMap<Datacenter, DatacenterState>,
@@ -172,6 +173,7 @@ impl DatacenterMonitor {
         Self {
             me: (me.dc.clone(), me.name.clone()),
             wake,
+            detection_time: crate::health::DETECTION_TIME,
             servers: BTreeMap::new(),
             peers: PeerObservations::default(),
             datacenters: BTreeMap::new(),
@@ -180,6 +182,10 @@ impl DatacenterMonitor {
             mirror_lags: BTreeMap::new(),
             event_detector: EventDetector::default(),
         }
+    }
+
+    pub(crate) fn with_detection_time(self, detection_time: Duration) -> Self {
+        Self { detection_time, ..self }
     }
 
     /// Handles the observations of a local peer.
@@ -262,7 +268,7 @@ impl DatacenterMonitor {
         self.datacenters.retain(|dc, _| known.iter().any(|(known, _)| known == dc));
         for (dc, _) in &known {
             self.datacenters.entry(dc.clone()).or_insert_with(|| DatacenterState {
-                evaluator: HealthEvaluator::new(now),
+                evaluator: HealthEvaluator::new(now).with_detection_time(self.detection_time),
                 limiters: DatacenterLimiters::default(),
                 activity: RequestActivity::new(self.wake.clone()),
             });

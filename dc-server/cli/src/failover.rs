@@ -109,6 +109,12 @@ fn print_gaps(
     for UnreachableDatacenter { datacenter: dc, reason } in &report.unknown {
         writeln!(call.io.err, "{dc} did not respond, so its callers are not listed: {reason}")?;
     }
+    for dc in &report.no_mirror {
+        writeln!(
+            call.io.err,
+            "This report is incomplete: the servers have no mirror of {dc}, so services that only ran there are not listed"
+        )?;
+    }
     for dc in &report.no_majority {
         writeln!(
             call.io.err,

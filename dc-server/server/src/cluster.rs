@@ -17,6 +17,7 @@
 
 pub mod autopilot;
 pub mod bootstrap;
+pub mod confirmation;
 pub mod id;
 pub mod keyring;
 pub mod leader_loss;

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! access     the one place that checks tokens
+//! actions    the record of who acted
 //! forward    requests to the leader, to other servers and to other datacenters
 //! primary    which datacenter is the primary, and writes that belong there
 //! retry      why a request is repeated, and what is known about earlier attempts
@@ -12,6 +13,7 @@
 //! through an [`RpcClient`](lan_agent::servers::rpc_client::RpcClient), as any agent does.
 
 pub mod access;
+pub mod actions;
 pub(crate) mod forward;
 pub mod primary;
 pub mod remote_bodies;
@@ -61,6 +63,7 @@ pub struct Context {
     pub acl: Arc<AclEngine>,
     pub queries: Arc<QueryEngine>,
     pub remote_bodies: remote_bodies::RemoteBodies,
+    pub actions: actions::ActionLog,
     pub timeouts: RequestTimeouts,
     /// The next seed for random choices: the jitter of blocking queries, and IDs.
     pub seeds: AtomicU64,

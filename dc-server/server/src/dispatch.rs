@@ -63,6 +63,7 @@ use crate::{
     acl::{login::KeySets, replication_status::ReplicationStatus, requests::AclRequests},
     cluster::{
         autopilot::health::AutopilotHandle,
+        confirmation::task::NodeConfirmation,
         keyring::Keyring,
         requests::ClusterRequests,
         sessions::{Sessions, task::SessionRenewal},
@@ -97,6 +98,7 @@ pub struct Dispatcher {
     pub keyring: Keyring,
     acl: AclRequests,
     cluster: ClusterRequests,
+    confirmation: NodeConfirmation,
     federation: FederationRequests,
     sessions: Sessions,
     snapshots: Snapshots,
@@ -112,6 +114,7 @@ pub struct Features {
     pub removals: RemovalStore,
     pub coordinates: CoordinateWriter,
     pub sessions: SessionRenewal,
+    pub confirmation: NodeConfirmation,
     pub autopilot: AutopilotHandle,
     pub acl_replication: ReplicationStatus,
     pub mesh: MeshConfig,
@@ -151,6 +154,7 @@ impl Dispatcher {
                 autopilot: autopilot.clone(),
                 coordinates,
             },
+            confirmation: features.confirmation,
             federation: FederationRequests { context: context(), mirrors, removals, autopilot },
             sessions: Sessions {
                 context: context(),

@@ -5,7 +5,7 @@
 //!                                        ┌─▶ cache ─▶ portions ─▶ answer, from the state and the mirrors
 //! view ─▶ decision: ceilings, shares ────┼─▶ moves: timeline, metrics; share_log: the last hour
 //!  ▲                                     └─▶ forecast, on a changed view ─▶ readiness, status of drains
-//!  └── stored sizes (size) and ceilings (progress), steps of drains, failed paths and errors (signals)
+//!  └── stored sizes (size) and ceilings (progress, pause), steps of drains, outages, failed paths and errors (signals)
 //! ```
 //!
 //! All inputs are local: the state, the mirrors (this server's copies of the catalogs of other
@@ -35,6 +35,8 @@ pub(crate) mod hidden_names;
 pub mod merge;
 mod monitor;
 mod moves;
+pub mod outages;
+mod pause;
 pub mod plan;
 mod portions;
 pub mod progress;
@@ -73,10 +75,11 @@ use parking_lot::Mutex;
 use state::view::StateView;
 use tokio::{sync::watch, time::Instant};
 use topology::Datacenter;
-use wan_federation::Federation;
+use wan_federation::{Federation, health::HealthVerdict};
 
 use self::{
     cache::DecisionKey,
+    outages::MirrorState,
     share_log::ShareLog,
     signals::Signals,
     states::RequestStates,
@@ -200,10 +203,11 @@ impl Failover {
     fn view_with(&self, states: &mut RequestStates<'_>) -> FederationView {
         let state = states.local.clone();
         let others = self.federation.iter().flat_map(Federation::datacenters).skip(1);
-        let others = others.map(|(name, verdict)| DatacenterView {
-            state: states.mirror(&name),
-            name,
-            health: verdict.health,
+        let others = others.map(|(name, HealthVerdict { health, .. })| {
+            // The observations replace this, unless the mirror is too new for them.
+            let age = self.mirrors.get(&name).and_then(|mirror| mirror.age()).unwrap_or_default();
+            let mirror = MirrorState::of(age, health, self.mirrors.limits());
+            DatacenterView { state: states.mirror(&name), name, health, mirror }
         });
         FederationView::new(self.home().clone(), state, self.default.clone(), others)
             .with_observations(self.observations.load_full())

@@ -20,9 +20,10 @@ use rustix::{
 use super::consul_client;
 
 /// Names in the data directory. They include all that the agent reads from a Consul client.
-const ENTRIES: [&str; 21] = [
+const ENTRIES: [&str; 22] = [
     "acl-bootstrap-reset",
     "acl-tokens.json",
+    "actions.json",
     "agent-certificate.pem",
     "auto-config.json",
     "cache",

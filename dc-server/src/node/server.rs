@@ -12,11 +12,12 @@ use raft::Raft;
 use server::{
     acl::{maintenance::AclMaintenance, replication_status::ReplicationStatus},
     cluster::{
-        autopilot::health::AutopilotHandle, bootstrap::agreement::BootstrapAgreement, leader_loss,
-        sessions::task,
+        autopilot::health::AutopilotHandle, bootstrap::agreement::BootstrapAgreement, confirmation,
+        leader_loss, sessions::task,
     },
     context::{
-        Context, access::engine::AclEngine, primary::PrimaryHandle, stretched::site_violation,
+        Context, access::engine::AclEngine, actions::ActionLog, primary::PrimaryHandle,
+        stretched::site_violation,
     },
     dispatch::{
         Dispatcher, Features,
@@ -147,6 +148,8 @@ fn start_features(
     tasks.push(Box::pin(run));
     let (sessions, run) = task::start(raft.clone());
     tasks.push(Box::pin(run));
+    let (confirmation, run) = confirmation::task::start(raft.clone(), pool.clone());
+    tasks.push(Box::pin(run));
     let failover = start_failover(config, environment, (core, data_dir), &mirrors, tasks);
     let settings = config.acl.settings.clone();
     let view = raft.view().clone();
@@ -162,6 +165,7 @@ fn start_features(
         acl: AclEngine::new(settings, home, view, link.clock()),
         queries: failover.local().queries.clone(),
         remote_bodies: Default::default(),
+        actions: ActionLog::open(data_dir.map(DataDir::path)),
         timeouts: timeouts(config),
         seeds: environment.seed.into(),
     };
@@ -171,6 +175,7 @@ fn start_features(
         removals: removals.clone(),
         coordinates,
         sessions,
+        confirmation,
         autopilot: autopilot.clone(),
         acl_replication: replication.clone(),
         mesh: config.mesh.server.clone(),

@@ -70,6 +70,7 @@ fn node(config: &config::AgentConfig, me: &MemberProfile) -> CatalogNode {
         // As in Consul, `tagged_addresses` cannot change the advertised addresses.
         tagged_addresses: configured.chain(advertised).collect(),
         meta: meta(config),
+        unconfirmed: None,
     }
 }
 

@@ -22,11 +22,12 @@ use server::{
     federation::{
         lost_members,
         mirror::{self, MIRRORS_TAG, Mirrors, policy::StalenessLimits, task::MirrorPuller},
-        primary::{replication::RecordReplicator, task::PromotionTask},
+        primary::{PRIMARY_TAG, replication::RecordReplicator, task::PromotionTask},
         removal::RemovalStore,
         roster::WanRoster,
     },
 };
+use state::command::support::CommandGroup;
 use tokio::sync::mpsc;
 use topology::{MemberProfile, gossip, member::CLUSTER_TAG};
 use wan_federation::{Detours, Federation, Runner};
@@ -49,9 +50,12 @@ pub(super) fn start_federation(
     let (cluster_id, cluster) = ClusterId::open(data_dir.map(DataDir::path));
     let Some(wan) = config.addresses.wan else { return Ok((removals, None)) };
     let mut tags = me.tags.clone();
+    // Only the LAN pool needs this tag, and with all others a server could exceed `TAGS_MAX`.
+    tags.remove(CommandGroup::Confirmation.tag());
     if config.federation.mirrors {
         tags.insert(MIRRORS_TAG.to_owned(), String::new());
     }
+    tags.insert(PRIMARY_TAG.to_owned(), config.primary().to_string());
     tags.extend(cluster.map(|id| (CLUSTER_TAG.to_owned(), id.to_string())));
     let settings = wan_federation::FederationConfig {
         me: MemberProfile { addr: wan.advertise, tags, ..me.clone() },
@@ -70,6 +74,7 @@ pub(super) fn start_federation(
         removals: removed,
         randomness: wan_federation::Randomness::System,
         detours: if config.federation.detours { Detours::On } else { Detours::Off },
+        detection_time: config.federation.detection_time,
     };
     let (federation, runner) = Federation::bind(settings, &*environment.sockets)
         .with_context(|| format!("cannot bind {} (UDP) for the WAN", wan.bind))?;
@@ -154,6 +159,7 @@ pub(super) fn tasks(
             federation.clone(),
         )));
         tasks.push(Box::pin(coordinator.run()));
+        tasks.push(Box::pin(dispatch.context.clone().exchange_actions()));
         if config.federation.mirrors {
             let (context, client) = parts();
             let mirrors = dispatch.mirrors().clone();

@@ -25,6 +25,7 @@
 
 mod addresses;
 mod change;
+mod confirmation;
 mod difference;
 mod gateways;
 mod names;
@@ -249,7 +250,7 @@ impl CatalogHost {
     }
 
     /// Returns whether the node has an agent that is not known to have failed.
-    fn is_alive(&self) -> bool {
+    pub fn is_alive(&self) -> bool {
         let serf_health = self.check(SERF_HEALTH);
         serf_health.is_some_and(|check| check.value.status != CheckStatus::Critical)
     }

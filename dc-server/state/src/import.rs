@@ -67,6 +67,11 @@ impl ImportState {
         self.active_ms
     }
 
+    /// Returns whether the state was converted from a snapshot of Consul, and has never been that of a cluster.
+    pub(super) fn is_converted_snapshot(&self) -> bool {
+        self.active_ms == 0
+    }
+
     pub(super) fn restored(self, now_ms: u64) -> Self {
         Self { active_ms: now_ms, ..self }
     }

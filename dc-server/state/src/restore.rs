@@ -26,6 +26,7 @@ use uuid::Uuid;
 use super::{
     ApplyError, ApplyResult, ChangeSet, ReplicatedState,
     catalog::WriteRejection,
+    import::ImportState,
     kv::{FENCE_GAP, fence_by_clock},
     lock_delays::LockDelays,
     record_table::changes::ChangeTime,
@@ -49,6 +50,15 @@ pub struct StagedSnapshot {
     parts: Vector<Bytes>,
     /// Computed from the parts.
     decoded: Result<SnapshotDecoder<IgnoredAny>, SnapshotFormatError>,
+}
+
+/// The fields of [`WriteOp::RestoreSnapshot`](crate::WriteOp::RestoreSnapshot).
+pub(super) struct Restore {
+    pub(super) id: Uuid,
+    pub(super) parts: u32,
+    pub(super) scope: RestoreScope,
+    pub(super) now_ms: Option<u64>,
+    pub(super) marks_nodes: bool,
 }
 
 /// Which records the snapshot replaces. Encoded as whether this is the primary datacenter.
@@ -184,7 +194,7 @@ impl ReplicatedState {
         &mut self,
         index: u64,
         time: ChangeTime,
-        (id, parts, scope, now_ms): (Uuid, u32, RestoreScope, Option<u64>),
+        Restore { id, parts, scope, now_ms, marks_nodes }: Restore,
         touched: &mut ChangeSet,
     ) -> Result<ApplyResult, ApplyError> {
         let Some(staged) = self.staged.take_if(|staged| staged.has_parts(id, parts)) else {
@@ -195,7 +205,13 @@ impl ReplicatedState {
         let (snapshot, _) =
             restored.map_err(|error| ApplyError::UnreadableSnapshot { why: error.to_string() })?;
         let fence_offset = self.fence_offset_after(index, &snapshot, now_ms);
+        let replaced = self.catalog.clone();
         self.replace_records(index, time, &snapshot, scope, fence_offset);
+        // The agents in a snapshot of Consul still run, but have yet to be replaced by agents of Causeway.
+        if marks_nodes && !snapshot.import.as_ref().is_some_and(ImportState::is_converted_snapshot)
+        {
+            self.catalog.keep_current_evidence(index, &replaced, touched);
+        }
         touched.replaced = true;
         Ok(ApplyResult::Done(true))
     }

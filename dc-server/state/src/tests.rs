@@ -271,6 +271,7 @@ fn registration() -> Registration {
         address: "10.0.0.1".into(),
         tagged_addresses: texts("lan", "10.0.0.1"),
         meta: texts("rack", "r1"),
+        unconfirmed: None,
     };
     let wan = ServiceAddress { address: "1.2.3.4".into(), port: 81 };
     let service = CatalogService {
@@ -594,7 +595,13 @@ fn restore_commands() -> [WriteOp; 3] {
     let id = Uuid::from_u128(0x1122_3344);
     [
         WriteOp::StageSnapshot { id, part: 3, data: Bytes::from_static(b"x").into() },
-        WriteOp::RestoreSnapshot { id, parts: 4, scope: RestoreScope::Primary, now_ms: None },
+        WriteOp::RestoreSnapshot {
+            id,
+            parts: 4,
+            scope: RestoreScope::Primary,
+            now_ms: None,
+            marks_nodes: false,
+        },
         WriteOp::CancelRestore { id },
     ]
 }

@@ -88,7 +88,7 @@ pub(crate) fn explanation(answers: &Answers) -> String {
         Reason::NoSubstitute => "no other datacenter of the policy can take over",
         Reason::NoMirror => "the instances of a remote datacenter are not known yet",
         Reason::ChecksIgnored => "more checks fail than failover.max_failing allows",
-        _ if !answers.ceilings.is_empty() => "",
+        _ if !answers.ceilings.is_empty() || !answers.unconfirmed.is_empty() => "",
         Reason::WouldOverload => "instances are missing",
         Reason::Weights => "the policy divides the lookups",
         Reason::NotRegistered => "the service is not registered in the callers' datacenter",
@@ -101,7 +101,8 @@ pub(crate) fn explanation(answers: &Answers) -> String {
         _ => ceiling.text.clone(),
     });
     let overload = answers.overload.as_ref().map(|overload| overload.text.clone());
-    let texts = texts.chain([general.to_owned()]).chain(overload);
+    let unconfirmed = answers.unconfirmed.iter().map(|group| group.text.clone());
+    let texts = texts.chain([general.to_owned()]).chain(unconfirmed).chain(overload);
     Vec::from_iter(texts.filter(|text| !text.is_empty())).join("; ")
 }
 

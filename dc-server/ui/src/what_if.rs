@@ -64,6 +64,9 @@ fn effects(
         @for missing in &report.unknown {
             p.notice.problem { "No answer from " b { (missing.datacenter) } ": " (missing.reason) }
         }
+        @for dc in &report.no_mirror {
+            p.notice.problem { "This report is incomplete: the servers have no mirror of " b { (dc) } ", so services that only ran there are missing." }
+        }
         @for dc in &report.no_majority {
             p.notice.problem { "The servers of " b { (dc) } " have no majority then: its writes and locks stop." }
         }

@@ -22,6 +22,10 @@ pub struct FailoverReport {
     pub overloaded: Vec<Text>,
     /// Datacenters whose forecast is missing.
     pub unknown: Vec<UnreachableDatacenter>,
+    /// Lost datacenters whose last known services the answering server lacks. Services that only ran there are missing.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[cfg_attr(test, schemars(with = "Vec<String>"))]
+    pub no_mirror: Vec<Datacenter>,
     /// Datacenters whose servers have no majority without the sites of the lost ones.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
@@ -127,6 +131,9 @@ pub struct Answers {
     /// The targets of the policy whose path checks fail, whether they answer now or not.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub failed_paths: Vec<FailedPath>,
+    /// The targets with instances that their source has not confirmed, now or after the loss.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unconfirmed: Vec<UnconfirmedInstances>,
     /// Set if lookups have left a better target, and the leader has recorded that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pending_return: Option<PendingReturn>,
@@ -186,6 +193,8 @@ pub enum Reason {
     /// A preferred target has instances, but its datacenter is lost or lacks mesh gateways.
     #[display("a preferred datacenter or its mesh gateways cannot be reached")]
     Unreachable,
+    #[display("the instances in a preferred datacenter are unconfirmed")]
+    Unconfirmed,
     #[display("a preferred datacenter is lossy, slow or has no leader")]
     Degraded,
     #[display("callers cannot connect to the instances in a preferred datacenter")]
@@ -239,7 +248,7 @@ pub struct TargetCeiling {
     /// The percentage of its usual lookups that the target accepts.
     #[serde(default)]
     pub percent: u8,
-    /// unreachable, too-few-healthy, degraded, path-fails, errors, drained or waiting.
+    /// unreachable, unconfirmed, too-few-healthy, degraded, path-fails, errors, drained or waiting.
     #[serde(default)]
     pub reason: Reason,
     #[serde(default)]
@@ -294,6 +303,25 @@ pub struct FailedPath {
     /// An address, its error, and the agents that have tested it. Only for tokens that may read all nodes.
     #[serde(default)]
     pub error: String,
+}
+
+/// Instances whose checks pass, but may be out of date.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Unconfirmed"))]
+#[serde(rename_all = "PascalCase")]
+pub struct UnconfirmedInstances {
+    #[cfg_attr(test, schemars(with = "String"))]
+    pub datacenter: Datacenter,
+    #[serde(default)]
+    pub service: Text,
+    #[serde(default)]
+    pub instances: usize,
+    /// Whether the callers get these instances now, because there are no others.
+    #[serde(default)]
+    pub last_resort: bool,
+    /// What is unconfirmed, and why.
+    #[serde(default)]
+    pub text: String,
 }
 
 /// The return of lookups to the targets that they have left.
@@ -424,6 +452,7 @@ impl Reason {
         match self {
             Reason::Drained => format!("{dc} is drained"),
             Reason::Unreachable => format!("{dc} cannot be reached"),
+            Reason::Unconfirmed => format!("{dc} has too few confirmed instances"),
             Reason::TooFewHealthy => format!("{dc} has too few healthy instances"),
             Reason::Degraded => format!("{dc} is lossy, slow or has no leader"),
             Reason::PathFails => format!("callers cannot connect to the instances in {dc}"),

@@ -35,6 +35,9 @@ pub struct PrimaryDatacenter {
     pub epoch: u64,
     /// Records whose latest change only the answering datacenter had.
     pub restored: Vec<String>,
+    /// Datacenters whose configuration names another primary, while this one has global records that they would not copy.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disputed_by: Vec<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]

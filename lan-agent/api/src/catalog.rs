@@ -10,6 +10,7 @@
 //! unknown fields are ignored, missing ones have their default. The HTTP interface has its own JSON
 //! form, like Consul's.
 
+mod confirmation;
 mod fields;
 mod proxy;
 mod service;
@@ -20,6 +21,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use serde::{Deserialize, Serialize};
 use topology::Datacenter;
 
+pub use confirmation::{LEASE_META_KEY, LEASE_TIME, Trust, Unconfirmed};
 pub use fields::{CheckView, EmptyValues, Field, FieldValue, NodeView, to_json, write_fields};
 pub use proxy::ServiceProxy;
 pub use service::{
@@ -91,6 +93,9 @@ pub struct CatalogNode {
     pub tagged_addresses: StrMap,
     #[serde(rename = "m", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub meta: StrMap,
+    /// Only the leader sets this.
+    #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
+    pub unconfirmed: Option<Unconfirmed>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -144,7 +149,7 @@ pub struct Registration {
 impl CatalogNode {
     /// Returns the size of all texts in bytes.
     pub fn text_len(&self) -> usize {
-        let CatalogNode { name, id, address, tagged_addresses, meta } = self;
+        let CatalogNode { name, id, address, tagged_addresses, meta, .. } = self;
         sum([name, id, address]) + texts_len(tagged_addresses) + texts_len(meta)
     }
 }

@@ -184,6 +184,9 @@ pub struct AnswerMeta {
     /// policy applies.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub served: Vec<Datacenter>,
+    /// `X-Causeway-Unconfirmed`: failover has found no confirmed instance, and answers with the last known ones.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub unconfirmed: bool,
     /// `X-Causeway-Datacenters`: one entry for each datacenter of a union lookup; otherwise empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<UnionPart>,

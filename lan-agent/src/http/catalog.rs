@@ -28,6 +28,12 @@ pub(super) async fn register(mut cx: RequestContext) -> ApiResult {
     write(cx, dc, Operation::Write(RecordWrite::Register(registration.into()))).await
 }
 
+/// `lease/:name`: confirms the nodes that name the lease.
+pub(super) async fn renew_lease(cx: RequestContext) -> ApiResult {
+    let name = cx.name("Missing lease name")?;
+    cx.answer_call(Operation::LeaseRenew { name }).await
+}
+
 /// `deregister`: removes a node, a service or a check.
 pub(super) async fn deregister(mut cx: RequestContext) -> ApiResult {
     let body = read_body(&mut cx, VALUE_LEN_MAX, BODY_SETTING).await?;

@@ -43,6 +43,7 @@ const LOCK_FENCE: HeaderName = HeaderName::from_static("x-causeway-lock-fence");
 const WARNING: HeaderName = HeaderName::from_static("x-causeway-warning");
 const MIRROR: HeaderValue = HeaderValue::from_static("mirror");
 const DATACENTER_PATH: HeaderName = HeaderName::from_static("x-causeway-path");
+const UNCONFIRMED: HeaderName = HeaderName::from_static("x-causeway-unconfirmed");
 const SERVED_DC: HeaderName = HeaderName::from_static("x-causeway-served-dc");
 
 pub(super) type ApiResult = Result<ApiReply, RequestError>;
@@ -285,6 +286,9 @@ fn meta_headers(meta: &AnswerMeta, indexed: IndexHeader) -> HeaderMap {
     }
     if meta.mirrored {
         headers.insert(SOURCE, MIRROR);
+    }
+    if meta.unconfirmed {
+        headers.insert(UNCONFIRMED, TRUE);
     }
     if meta.filtered {
         headers.insert(FILTERED, TRUE);

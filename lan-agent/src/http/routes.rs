@@ -139,6 +139,7 @@ fn catalog_endpoints() -> Router<Arc<HttpState>> {
         "/v1/txn" => PUT ByOperation txn::put;
         "/v1/catalog/register" => PUT ByOperation catalog::register;
         "/v1/catalog/deregister" => PUT ByOperation catalog::deregister;
+        "/v1/catalog/lease/{*name}" => PUT ByOperation catalog::renew_lease;
         "/v1/catalog/datacenters" => GET ByOperation datacenters;
         "/v1/catalog/nodes" =>
             GET ByOperation |cx| answer_lookup(cx, LookupSubject::Nodes, Never);

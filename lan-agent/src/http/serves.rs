@@ -5,7 +5,7 @@
 
 use api::{
     acl::{Access, Permission, Resource},
-    catalog::{AnswerFormat, CatalogLookup, InstanceWithChecks, LookupSubject},
+    catalog::{AnswerFormat, CatalogLookup, InstanceWithChecks, LookupSubject, Trust},
 };
 use axum::http::StatusCode;
 use topology::{Datacenter, msgpack};
@@ -81,6 +81,8 @@ fn parse_threshold(text: &str) -> Result<u64, RequestError> {
 fn local_percent(instances: &[InstanceWithChecks], home: &Datacenter) -> u64 {
     let weight = |instance: &InstanceWithChecks| u64::from(instance.service.weights.passing.max(1));
     let local = instances.iter().filter(|it| it.dc.as_ref().is_none_or(|dc| dc == home));
+    // A last resort must not attract traffic.
+    let local = local.filter(|it| Trust::Local.includes(&it.node));
     let all: u64 = instances.iter().map(weight).sum();
     match local.map(weight).sum::<u64>() {
         0 => 0,

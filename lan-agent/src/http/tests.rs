@@ -39,6 +39,7 @@ fn meta(index: u64) -> AnswerMeta {
         path: Vec::new(),
         mirrored: false,
         served: Vec::new(),
+        unconfirmed: false,
         parts: Vec::new(),
         filtered: false,
         lock_fence: None,

@@ -72,6 +72,7 @@ impl SimulatedCluster {
             name: me.name.as_str().into(),
             id: me.id.to_string().into(),
             address: me.addr.ip().to_string().into(),
+            tagged_addresses: [("lan".into(), me.addr.ip().to_string().into())].into(),
             meta,
             ..CatalogNode::default()
         };

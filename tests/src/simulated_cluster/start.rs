@@ -34,6 +34,7 @@ use server::{
             agreement::BootstrapAgreement,
             cluster_search::{ClusterSearch, SearchConfig},
         },
+        confirmation,
         id::{self, ClusterId},
         keyring::RaftCluster,
         raft_transport::RaftLinkTransport,
@@ -43,6 +44,7 @@ use server::{
     context::{
         Context, RequestTimeouts,
         access::engine::AclEngine,
+        actions::ActionLog,
         primary::{PrimaryHandle, PromotionRequest},
     },
     dispatch::{
@@ -142,8 +144,6 @@ impl NodeStart {
         let raft = self.raft(&link, &pool).await;
         let status = spawned(watch_leader(raft.clone()));
         let (primary, promotions) = PrimaryHandle::new(self.primary.clone(), raft.view().clone());
-        let coordinates = spawned(raft::coordinates::writer(raft.clone()));
-        let sessions = spawned(task::start(raft.clone()));
         let (federation, runner) = self.federation(&link, &raft).unzip();
         let mirrors = Mirrors::new(mirror::MirrorSettings::default());
         let failover = self.failover(&raft, &mirrors, federation.clone());
@@ -159,16 +159,18 @@ impl NodeStart {
             server_status: status,
             acl: AclEngine::new(AclSettings::default(), self.me.dc.clone(), view, link.clock()),
             queries: failover.local().queries.clone(),
+            actions: ActionLog::open(None),
             remote_bodies: Default::default(),
             timeouts: timeouts(),
             seeds: self.seed.into(),
         };
         let features = Features {
+            confirmation: spawned(confirmation::task::start(raft.clone(), pool.clone())),
             failover: failover.clone(),
             mirrors,
             removals: RemovalStore::open(None).0,
-            coordinates,
-            sessions,
+            coordinates: spawned(raft::coordinates::writer(raft.clone())),
+            sessions: spawned(task::start(raft.clone())),
             autopilot: autopilot.clone(),
             acl_replication: ReplicationStatus::new(false),
             mesh: Default::default(),
@@ -253,6 +255,7 @@ impl NodeStart {
         tokio::spawn(coordinator.run());
         tokio::spawn(SignalRecorder::new(dispatch.failover.clone()).run());
         tokio::spawn(dispatch.failover.clone().run_survey());
+        tokio::spawn(dispatch.context.clone().exchange_actions());
         let (context, client) = parts();
         let mirrors = dispatch.mirrors().clone();
         tokio::spawn(
@@ -286,6 +289,7 @@ impl NodeStart {
             removals: Vec::new(),
             randomness: Randomness::Seeded,
             detours: Detours::On,
+            detection_time: wan_federation::health::DETECTION_TIME,
         };
         let bound = Federation::bind(config, &self.network);
         let (federation, runner) = bound.expect("the address is free");

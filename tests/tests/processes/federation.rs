@@ -1,5 +1,6 @@
 //! Several datacenters: requests between them, their shared state, and the loss of one of them.
 
+mod actions;
 mod config_entries;
 mod degraded_datacenter;
 mod detour;

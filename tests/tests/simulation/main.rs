@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
 
 mod clients;
+mod cold_starts;
 mod coordinates;
 mod detection;
 mod drain;

@@ -160,8 +160,8 @@ impl FederationDriver {
             Message::Events(reply) => {
                 let _ = reply.send(self.timeline.events().cloned().collect());
             }
-            Message::Record(event) => {
-                self.record_events(vec![event]);
+            Message::Record(note, reply) => {
+                let _ = reply.send(self.timeline.record(self.now_ms(), note).clone());
                 self.notify_changed();
             }
             Message::Excluded { by, why } => {

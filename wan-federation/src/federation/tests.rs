@@ -182,6 +182,7 @@ impl TestFederation {
             removals: Vec::new(),
             randomness: Randomness::System,
             detours: Detours::On,
+            detection_time: crate::health::DETECTION_TIME,
         };
         let handler = FakeHandler {
             name: name.to_owned(),

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use super::{
-    BAD_LINE_AFTER, DatacenterHealth, DatacenterObservations, Degradation, HealthVerdict,
-    LAGGING_AFTER, LEADERLESS_MIN, MIRROR_LAG_MIN, PARTIAL_MIN, RECOVERY_MIN,
+    BAD_LINE_AFTER, DETECTION_TIME, DatacenterHealth, DatacenterObservations, Degradation,
+    HealthVerdict, LAGGING_AFTER, LEADERLESS_MIN, MIRROR_LAG_MIN, PARTIAL_MIN, RECOVERY_MIN,
     outages::{FLAPPING_OUTAGES, FLAPPING_PERIOD, RecentOutages},
     round_trip::UsualRoundTrip,
     tally::ObserverTally,
@@ -14,6 +14,10 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HealthEvaluator {
     verdict: HealthVerdict,
+    /// How much longer than by default the servers must be unreachable before the datacenter is.
+    tolerance: Duration,
+    /// Since when no server has been reachable.
+    unreachable_since: Option<Duration>,
     /// Since when no server that is up knows a leader.
     leaderless_since: Option<Duration>,
     /// Since when some servers have been down.
@@ -42,6 +46,8 @@ impl HealthEvaluator {
         };
         Self {
             verdict,
+            tolerance: Duration::ZERO,
+            unreachable_since: None,
             leaderless_since: None,
             partial_since: None,
             lossy_since: None,
@@ -52,6 +58,10 @@ impl HealthEvaluator {
             lagging_since: None,
             healthy_since: None,
         }
+    }
+
+    pub(crate) fn with_detection_time(self, detection_time: Duration) -> Self {
+        Self { tolerance: detection_time.saturating_sub(DETECTION_TIME), ..self }
     }
 
     pub(crate) fn verdict(&self) -> &HealthVerdict {
@@ -123,8 +133,19 @@ impl HealthEvaluator {
         }
         let is_recovered =
             tally.is_recovered() && self.last_silent.is_none_or(|at| now >= at + RECOVERY_MIN);
+        let is_down = !seen.accepts_requests() && seen != DatacenterHealth::Left;
+        let down = duration_while(&mut self.unreachable_since, now, is_down);
         match (seen, bad_line) {
+            _ if down.is_some_and(|down| down < self.tolerance) && !self.is_unreachable() => {
+                self.verdict.health
+            }
             _ if !seen.accepts_requests() => seen,
+            // A connection that has only just failed counts as up, unless it has never worked.
+            _ if self.verdict.health == DatacenterHealth::Degraded(Degradation::Unseen)
+                && !tally.is_any_up =>
+            {
+                self.verdict.health
+            }
             _ if self.is_unreachable() && !is_recovered => self.verdict.health,
             _ if leaderless > Some(LEADERLESS_MIN) => {
                 DatacenterHealth::Degraded(Degradation::Leaderless)

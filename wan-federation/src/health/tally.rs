@@ -33,6 +33,8 @@ pub(super) struct ObserverTally<'a> {
     left: usize,
     /// Whether all servers have been silent for longer than a pause.
     pub(super) is_silent: bool,
+    /// Whether any observer has a working connection.
+    pub(super) is_any_up: bool,
     /// Whether any server that is up knows a leader; `None` if none has reported yet.
     pub(super) leader_known: Option<bool>,
     /// The shortest round trip of all connections that are up. Using the shortest means that a long
@@ -59,6 +61,7 @@ impl<'a> ObserverTally<'a> {
         Self {
             servers: present().map(|(name, server)| (name, server, status(server))).collect(),
             is_silent,
+            is_any_up,
             left: observations.servers.len() - present().count(),
             leader_known: up()
                 .filter_map(|seen| seen.heartbeat.as_ref())

@@ -516,3 +516,33 @@ proptest! {
         prop_assert_eq!(evaluator.verdict().health, wanted);
     }
 }
+
+#[test]
+fn a_longer_detection_time_delays_the_loss() {
+    let lost_at_ms = |detection_time| {
+        let mut history = ObservationHistory::default();
+        let mut evaluator =
+            HealthEvaluator::new(Duration::ZERO).with_detection_time(detection_time);
+        (0..20_000).step_by(100).find(|clock| {
+            let now = Duration::from_millis(*clock);
+            let row = if *clock < 1000 { "UUU" } else { "DDD" };
+            evaluator.evaluate(now, &history.view(now, &[row, row]));
+            evaluator.verdict().health == DatacenterHealth::Lost
+        })
+    };
+    let by_default = lost_at_ms(super::DETECTION_TIME).unwrap();
+    assert_eq!(lost_at_ms(Duration::from_secs(5)), Some(by_default + 4000));
+}
+
+#[test]
+fn a_datacenter_that_never_responds_is_unseen_until_it_is_lost() {
+    let mut history = ObservationHistory::default();
+    let mut evaluator = HealthEvaluator::new(Duration::ZERO);
+    let mut verdicts = Vec::from_iter((0..3000).step_by(100).map(|clock| {
+        let now = Duration::from_millis(clock);
+        evaluator.evaluate(now, &history.view(now, &["DDD", "DDD"]));
+        evaluator.verdict().health.as_str()
+    }));
+    verdicts.dedup();
+    assert_eq!(verdicts, ["unseen", "lost"]);
+}

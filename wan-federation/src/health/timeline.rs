@@ -53,6 +53,10 @@ topology::named_enum! {
         Primary = "primary",
         /// Lookups of a datacenter move to others, or return.
         Drain = "drain",
+        /// An operator has permitted lookups to move back.
+        Return = "return",
+        /// An operator has restored a snapshot.
+        Restore = "restore",
     }
 }
 
@@ -135,7 +139,7 @@ impl FederationTimeline {
     }
 
     /// Adds an event; `now_ms` is in milliseconds since 1970.
-    pub fn record(&mut self, now_ms: u64, entry: TimelineNote) {
+    pub fn record(&mut self, now_ms: u64, entry: TimelineNote) -> &TimelineEvent {
         let TimelineNote { about, kind, mut text, summary } = entry;
         text.truncate(text.floor_char_boundary(TEXT_LEN_MAX));
         let observation = TimelineEventKind::Observation;
@@ -158,6 +162,7 @@ impl FederationTimeline {
             summary,
         });
         self.next += 1;
+        &self.events[self.events.len() - 1]
     }
 
     /// Returns the events, oldest first.
@@ -250,7 +255,7 @@ mod tests {
                 let mut timeline = timeline(server);
                 times
                     .into_iter()
-                    .for_each(|at| timeline.record(at, entry(TimelineEventKind::Verdict, "x")));
+                    .for_each(|at| _ = timeline.record(at, entry(TimelineEventKind::Verdict, "x")));
                 timeline.events().cloned().collect()
             };
             ["a1", "a2", "b1"].into_iter().zip(all).map(one).collect()

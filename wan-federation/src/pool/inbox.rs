@@ -39,7 +39,7 @@ pub(crate) enum Message {
     /// Requests the timeline.
     Events(oneshot::Sender<Vec<TimelineEvent>>),
     /// Adds an event to the timeline.
-    Record(TimelineNote),
+    Record(TimelineNote, oneshot::Sender<TimelineEvent>),
     /// Removes or readmits a datacenter.
     Remove {
         dc: Datacenter,

@@ -61,6 +61,9 @@ struct Status<'a> {
     /// The callers in these datacenters are not listed.
     lost: &'a [Datacenter],
     unknown: &'a [UnreachableDatacenter],
+    /// The services that only ran in these lost datacenters are not listed.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    no_mirror: &'a [Datacenter],
 }
 
 /// A lookup that is not answered as usual.
@@ -106,6 +109,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         error_rates,
         lost: &report.lost,
         unknown: &report.unknown,
+        no_mirror: &report.no_mirror,
     };
 
     if is_list {
@@ -172,6 +176,7 @@ fn reasons(answers: &Answers) -> Vec<String> {
             if reasons.is_empty() { "unavailable: no healthy instance" } else { "unavailable" },
         );
     }
+    reasons.extend(answers.unconfirmed.iter().map(|group| &*group.text));
     reasons.extend(answers.pending_return.as_ref().map(|pending| &*pending.text));
     reasons.extend(answers.overload.as_ref().map(|overload| &*overload.text));
 
@@ -219,10 +224,14 @@ impl<'a> AffectedLookup<'a> {
         let Some(CallerReport { datacenter, answers, .. }) = self.caller else {
             return row([self.service, EMPTY_CELL, EMPTY_CELL, EMPTY_CELL, &self.text]);
         };
+        let answered_by = match answers.unconfirmed.iter().find(|group| group.last_resort) {
+            Some(group) => format!("{} (unconfirmed)", group.datacenter),
+            None => format_shares(self.service, answers, &answers.now),
+        };
         row([
             &lookup_name(self.service, &answers.lookup),
             datacenter.as_str(),
-            &format_shares(self.service, answers, &answers.now),
+            &answered_by,
             &known((answers.moved > 0).then_some(answers.moved), |percent| format!("{percent} %")),
             &self.text,
         ])

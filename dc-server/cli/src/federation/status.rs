@@ -69,6 +69,13 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if let Some(warning) = warn_of_missing_primary(&status) {
         call.print(warning)?;
     }
+    if let Some(primary) = status.primary.as_ref().filter(|it| !it.disputed_by.is_empty()) {
+        call.print(format!(
+            "Warning: servers in {} name another primary datacenter, so configuration entries and global ACLs are not\n\
+             the same everywhere. Set the same primary_datacenter on all agents.",
+            primary.disputed_by.join(", ")
+        ))?;
+    }
     if let Some((dc, findings)) = left {
         let described = findings.map(|findings| describe_left_behind(&findings, dc));
         if let Some(text) = described.unwrap_or_else(|error| Some(error.to_string())) {

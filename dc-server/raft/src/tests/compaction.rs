@@ -42,8 +42,13 @@ async fn the_parts_of_a_restored_snapshot_are_removed_from_the_log() {
         raft.write(LogCommand::new(None, &stage)).await.unwrap();
         parts += 1;
     }
-    let restore =
-        WriteOp::RestoreSnapshot { id, parts, scope: RestoreScope::Primary, now_ms: None };
+    let restore = WriteOp::RestoreSnapshot {
+        id,
+        parts,
+        scope: RestoreScope::Primary,
+        now_ms: None,
+        marks_nodes: false,
+    };
     raft.write(LogCommand::new(None, &restore)).await.unwrap();
     let restored = raft.applied();
     cluster

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! Metadata and further addresses of a node are set by its own agent, so existing nodes are not
-//! changed. Nodes without `serfHealth` were registered externally and are never touched. A new
+//! changed. Nodes with a lease or without `serfHealth` were registered externally and are never touched. A new
 //! leader may not know all members yet, so missing nodes are only removed after [`SETTLED_AFTER`], or later among thousands. After
 //! a restore or an import, agents have [`JOIN_TIME`] to join: until then, their services and sessions remain.
 
@@ -41,7 +41,7 @@ pub const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
 pub const SETTLED_AFTER: Duration = Duration::from_secs(60);
 
 /// The same for each agent in the catalog. Thousands take minutes to return to servers that have all restarted.
-const SETTLED_PER_AGENT: Duration = Duration::from_millis(60);
+pub(super) const SETTLED_PER_AGENT: Duration = Duration::from_millis(60);
 
 /// How long nodes remain after a restore, although they are not in the pool: the agents of a rebuilt
 /// datacenter, or of one that used Consul, are started one after the other.
@@ -148,8 +148,9 @@ fn deregister_absent<'a>(
         .map(deregister)
 }
 
-fn had_agent(host: &&CatalogHost) -> bool {
-    host.check(SERF_HEALTH).is_some()
+/// A node with a lease may have a copy of the check from another cluster.
+pub(super) fn had_agent(host: &&CatalogHost) -> bool {
+    host.check(SERF_HEALTH).is_some() && host.node().value.lease().is_none()
 }
 
 fn registration(

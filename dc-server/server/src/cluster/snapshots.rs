@@ -25,6 +25,7 @@ use tokio::time::sleep;
 use topology::Primary;
 use tracing::{info, warn};
 use uuid::Uuid;
+use wan_federation::health::timeline::TimelineEventKind;
 
 use crate::context::{Context, json, retry::RetryReason};
 use conversion::PendingImport;
@@ -184,10 +185,19 @@ impl Snapshots {
         // The field has come with this group of commands.
         let is_supported = self.context.raft.check_support(CommandGroup::Import).is_ok();
         let now_ms = is_supported.then(|| self.context.unix_time_ms());
-        let op = WriteOp::RestoreSnapshot { id: upload.id, parts: upload.parts, scope, now_ms };
+        let marks_nodes = self.context.raft.check_support(CommandGroup::Confirmation).is_ok();
+        let Upload { id, parts, .. } = upload;
+        let op = WriteOp::RestoreSnapshot { id, parts, scope, now_ms, marks_nodes };
+        let actor = self.context.actor(request);
         let applied = self.context.write(request, &op, epoch).await?;
         let answer = self.restore_answer(&applied)?;
         warn!(global_changes = ?changes.outcome, "restored the state of this datacenter from a snapshot");
+        let text = match scope {
+            RestoreScope::Primary => "snapshot restored, with its global records",
+            RestoreScope::Secondary => "snapshot restored",
+        };
+        let subject = (&self.context.home, TimelineEventKind::Restore);
+        self.context.record_action(&actor, subject, text.to_owned(), "").await;
         Ok(Answer { body: json(&changes).body, ..answer })
     }
 

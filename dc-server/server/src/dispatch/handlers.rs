@@ -97,8 +97,13 @@ impl Dispatcher {
             Op::FederationStatus => gather(Status),
             Op::FederationTimeline { about, scope } => gather(Timeline(about.as_ref(), *scope)),
             Op::FederationDiagnose { addresses } => run(federation.diagnose(request, addresses)),
-            Op::FederationRemove { dc, mode } => run(federation.remove_datacenter(dc, *mode)),
+            Op::FederationRemove { dc, mode } => {
+                run(federation.remove_datacenter(request, dc, *mode))
+            }
             Op::RemoteUsage { scope } => run(failover.answer_usage(request, *scope)),
+            Op::ExchangeActions { actions, digest, scope } => {
+                run(self.context.answer_actions(actions, *digest, *scope))
+            }
             Op::DrainStatus => run(failover.drain_status(request, token)),
             Op::Union(union) => run(self.answer_union(request, union)),
             Op::EventFire(event) => run(cluster.fire(event)),
@@ -111,6 +116,7 @@ impl Dispatcher {
             Op::Import(ImportRequest::Authorship) => run(snapshots.authorship()),
             Op::Import(_) => Write,
             Op::SessionRenew { id } => run(sessions.renew_session(id, token)),
+            Op::LeaseRenew { name } => run(self.confirmation.renew_lease(name)),
             Op::AclRead(wanted) => Read(StateRead::Acl(AclQuery::Records(wanted))),
             Op::AclTemplatedPolicy(it) => Read(StateRead::Acl(AclQuery::TemplatedPolicy(it))),
             Op::AclResolve => Read(StateRead::Acl(AclQuery::Permissions)),
@@ -133,7 +139,7 @@ impl Dispatcher {
             Op::PromotionCheck => run(left_behind::answer(&self.context, token)),
             Op::PrimaryHoldings { primary } => run(left_behind::holdings(&self.context, primary)),
             Op::FailoverExplain(explain) => Read(StateRead::Explain(explain)),
-            Op::FailoverReturn { service } => run(failover.permit_return(service)),
+            Op::FailoverReturn { service } => run(failover.permit_return(request, service)),
             Op::Readiness { dc } => run(failover.readiness(request, dc.as_ref(), token)),
             Op::HeldLocks { sessions_and_keys } => Ready(failover.held_locks(sessions_and_keys)?),
             Op::Drain(drain) => run(failover.change_drain(request, drain, token)),

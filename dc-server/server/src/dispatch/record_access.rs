@@ -85,6 +85,7 @@ pub(super) fn check_write(
         | WriteOp::RestoreSnapshot { .. }
         | WriteOp::CancelRestore { .. }
         | WriteOp::Coordinates { .. }
+        | WriteOp::MarkNodes { .. }
         | WriteOp::SetFailovers { .. }
         | WriteOp::SetSizes { .. }
         | WriteOp::SetCallerLimits { .. }

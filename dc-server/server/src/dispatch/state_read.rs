@@ -94,6 +94,7 @@ impl Dispatcher {
                 with_contact(status::configuration(raft, &pool.members()), contact())
             }
             StateRead::Feed(feed) => {
+                self.confirmation.check_feed()?;
                 Box::pin(mirror::answer_feed(view, queries, feed, request, contact)).await?
             }
             StateRead::Explain(explain) => {

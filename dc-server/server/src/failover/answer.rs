@@ -52,7 +52,11 @@ impl Failover {
             // An empty list would be wrong, and would replace a good one in caches.
             return Err(no_mirror(dc));
         }
-        let mut meta = AnswerMeta { index: cached.index, ..AnswerMeta::default() };
+        let mut meta = AnswerMeta {
+            index: cached.index,
+            unconfirmed: decision.is_last_resort,
+            ..AnswerMeta::default()
+        };
         let access = match &decision.query {
             Some(query) if !query.token.is_empty() => Cow::Owned(access.with_token(&query.token)?),
             _ => Cow::Borrowed(access),

@@ -252,6 +252,7 @@ impl Decisions {
             it.versions == versions
                 && it.decision.targets().eq(decision.targets())
                 && it.decision.ignores_checks() == decision.ignores_checks()
+                && it.decision.is_last_resort == decision.is_last_resort
                 && it.decision.query == decision.query
         };
         let index = match before {
@@ -305,7 +306,10 @@ fn fingerprint(decision: &Decision, rules: &RulesVersion) -> u64 {
     });
     // The name of a target does not show the other settings of a prepared query.
     let query_index = if decision.query.is_some() { rules.rules } else { 0 };
-    let settings = query_index.to_le_bytes().into_iter().chain([decision.ignores_checks().into()]);
+    let settings = query_index
+        .to_le_bytes()
+        .into_iter()
+        .chain([decision.ignores_checks(), decision.is_last_resort].map(u8::from));
     hash(parts.chain(settings)) % (1 << FINGERPRINT_BITS)
 }
 

@@ -2,7 +2,7 @@
 //! their drains and their stored ceilings. Pure functions.
 
 use api::{
-    catalog::{Text, fold},
+    catalog::{Text, Unconfirmed, fold},
     failover_policy::{ErrorResponse, InstanceCount, MinHealthy},
     gateway_mode::GatewayMode,
     rpc::RpcError,
@@ -16,7 +16,8 @@ use topology::Datacenter;
 use wan_federation::{DatacenterHealth, health::Degradation};
 
 use super::{
-    ceiling::{Exemption, TargetStatus},
+    ceiling::{Evidence, Exemption, TargetStatus},
+    outages::MirrorState,
     plan::{FailoverPlan, FailoverTarget, gateway_lookup},
     record::stored_ceiling,
     scope, size,
@@ -36,6 +37,13 @@ pub struct Candidate {
     pub size: TargetSize,
     /// Whether the policy declares the normal size.
     pub is_declared: bool,
+}
+
+/// Sets the results of the comparison in all candidates of a plan.
+pub(super) fn compare(plan: &FailoverPlan, candidates: &mut [Candidate]) {
+    let mut statuses = Vec::from_iter(candidates.iter().map(|candidate| candidate.status));
+    plan.comparison().exempt(&mut statuses);
+    candidates.iter_mut().zip(statuses).for_each(|(candidate, status)| candidate.status = status);
 }
 
 /// The targets of one lookup.
@@ -83,9 +91,7 @@ impl<'a> Targets<'a> {
     ) -> Result<Vec<Candidate>, RpcError> {
         let others = self.plan.targets[1..].iter().map(|target| self.candidate(target));
         let mut all = [Ok(requested)].into_iter().chain(others).collect::<Result<Vec<_>, _>>()?;
-        let mut statuses = Vec::from_iter(all.iter().map(|candidate| candidate.status));
-        self.plan.comparison().exempt(&mut statuses);
-        all.iter_mut().zip(statuses).for_each(|(candidate, status)| candidate.status = status);
+        compare(self.plan, &mut all);
         Ok(all)
     }
 
@@ -109,6 +115,7 @@ impl<'a> Targets<'a> {
         let unselected = self.unselected(target, count)?;
 
         let health = view.health(dc);
+        let mirror = view.mirror_state(dc);
         let limit = view.caller_limit(dc, &target.service);
         let errors =
             limit.and_then(|it| it.errors).filter(|_| policy.on_errors == ErrorResponse::Move);
@@ -119,15 +126,18 @@ impl<'a> Targets<'a> {
             has_failed: size::has_failed(size) || unselected.0 < unselected.1,
             exemption: Exemption::None,
             is_urgent: false,
-            reachable: health.accepts_requests() && self.has_gateways(dc)?,
-            // A datacenter that only lacks a server or has an old mirror keeps its lookups: its instances
-            // still work.
-            is_degraded: matches!(
-                health,
-                DatacenterHealth::Degraded(
-                    Degradation::Lossy | Degradation::Slow | Degradation::Leaderless
-                )
-            ),
+            reachable: health.accepts_requests()
+                && mirror < MirrorState::Outdated
+                && self.has_gateways(dc)?,
+            evidence: self.evidence(dc, count),
+            // A datacenter that only lacks a server keeps its lookups: its instances still work.
+            is_degraded: mirror == MirrorState::Lagging
+                || matches!(
+                    health,
+                    DatacenterHealth::Degraded(
+                        Degradation::Lossy | Degradation::Slow | Degradation::Leaderless
+                    )
+                ),
             is_blocked: limit
                 .and_then(|it| it.path.as_ref())
                 .is_some_and(PathFailure::is_confirmed),
@@ -143,6 +153,19 @@ impl<'a> Targets<'a> {
     fn count(&self, target: &FailoverTarget) -> Result<InstanceCount, RpcError> {
         let lookup = target.count_lookup(self.scope.filter.as_deref());
         self.view.count(target.datacenter(self.view), &lookup)
+    }
+
+    fn evidence(&self, dc: &Datacenter, count: InstanceCount) -> Evidence {
+        match (self.view.mirror_state(dc), count.unconfirmed_by) {
+            _ if !self.view.health(dc).accepts_requests() => Evidence::Confirmed,
+            (MirrorState::Outdated | MirrorState::Expired, _) => Evidence::Missing,
+            (MirrorState::Behind | MirrorState::Lagging, _) => Evidence::Awaited,
+            (MirrorState::Current, None) => Evidence::Confirmed,
+            (MirrorState::Current, Some(Unconfirmed::Restarted)) if dc == self.view.home() => {
+                Evidence::Awaited
+            }
+            (MirrorState::Current, Some(_)) => Evidence::Missing,
+        }
     }
 
     /// See [`TargetStatus::unselected`]. They are only counted if the policy has a number that needs them.

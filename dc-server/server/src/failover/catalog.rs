@@ -137,7 +137,12 @@ impl Failover {
     ) -> Result<ServedPart, RpcError> {
         let wan = target.shows_wan(&lookup.selection, dc, self.translate_wan);
         let lookup = target.lookup(lookup, cached.decision.has_substitutes(), wan).into_owned();
-        Ok(ServedPart { catalog: visible_catalog(view, dc, access)?, lookup, portion })
+        Ok(ServedPart {
+            catalog: visible_catalog(view, dc, access)?,
+            lookup,
+            portion,
+            trust: view.trust(dc),
+        })
     }
 
     /// Encodes the answer, and sets its index to a hash of the body.

@@ -7,10 +7,11 @@
 //! | fact | limit |
 //! | --- | --- |
 //! | its datacenter or a mesh gateway cannot be reached | 0 |
+//! | its mirror is from before an outage ([`super::outages`]) | 0 |
 //! | fewer instances than `min_healthy` | 0; with `spill`, the healthy part of the minimum |
 //! | missing instances ([`super::size`]) | `healthy / (normal * return_healthy)`, as sums of weights |
 //! | a drain | the part that has not moved |
-//! | a lossy, slow or leaderless datacenter | the part that its substitutes cannot carry |
+//! | a lossy, slow or leaderless datacenter, or a lagging mirror | the part that its substitutes cannot carry |
 //! | callers cannot connect to its instances ([`super::signals`]) | 0 |
 //! | errors | the step of the move, or the part that its substitutes cannot carry |
 //! | the leader has stored a ceiling ([`super::progress`]) | the stored ceiling |
@@ -43,10 +44,11 @@ pub struct TargetStatus {
     /// Whether the target's lookups overload a target that has [collapsed](Self::has_collapsed), so that they return
     /// without a hold-down time and without steps.
     pub is_urgent: bool,
-    /// Whether the callers can reach the target: its datacenter accepts requests, and any mesh
-    /// gateways on the route are working.
+    /// Whether the callers can reach the target: its datacenter accepts requests, has updated its mirror since its last
+    /// outage, and any mesh gateways on the route are working.
     pub reachable: bool,
-    /// Whether the target's datacenter is lossy, slow or has no leader.
+    pub evidence: Evidence,
+    /// Whether the target's datacenter is lossy, slow or has no leader, or its mirror lags.
     pub is_degraded: bool,
     /// Whether several agents have tested connections to the target's instances, and have failed.
     pub is_blocked: bool,
@@ -60,6 +62,17 @@ pub struct TargetStatus {
     /// The percentage of the [`StoredCeiling`] that the leader has stored for the target; `None` if there is
     /// none.
     pub stored: Option<u8>,
+}
+
+/// Whether the instances of a target are confirmed. For a lost datacenter, [`TargetStatus::reachable`] says all.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Evidence {
+    #[default]
+    Confirmed,
+    /// Some or all instances are unconfirmed, and do not count as healthy.
+    Missing,
+    /// Unconfirmed instances still count as healthy. They keep their lookups, but no return continues.
+    Awaited,
 }
 
 /// The rules that do not apply to a target, because other targets would be overloaded without it.
@@ -85,6 +98,7 @@ pub struct Ceiling {
     pub path: f64,
     pub errors: f64,
     pub stored: f64,
+    pub evidence: Evidence,
 }
 
 impl TargetStatus {
@@ -182,6 +196,7 @@ impl Ceiling {
             path: f64::from(!target.is_blocked),
             errors: f64::from(target.errors.unwrap_or(100)) / 100.0,
             stored: f64::from(target.stored.unwrap_or(100)) / 100.0,
+            evidence: target.evidence,
         }
     }
 
@@ -203,12 +218,14 @@ impl Ceiling {
     /// Returns the reason for the lowest limit; `Waiting` if only the stored ceiling is that low. The result
     /// has no meaning if the ceiling is 1.
     pub fn reason(&self) -> Reason {
+        let unless =
+            |evidence, reason| if self.evidence == evidence { Reason::Unconfirmed } else { reason };
         let limits = [
             (self.drain, Reason::Drained),
-            (self.reach, Reason::Unreachable),
-            (self.instances, Reason::TooFewHealthy),
+            (self.reach, unless(Evidence::Missing, Reason::Unreachable)),
+            (self.instances, unless(Evidence::Missing, Reason::TooFewHealthy)),
             (self.path, Reason::PathFails),
-            (self.degraded, Reason::Degraded),
+            (self.degraded, unless(Evidence::Awaited, Reason::Degraded)),
             (self.errors, Reason::Errors),
         ];
         let lowest = limits.into_iter().find(|(limit, _)| *limit == self.value());

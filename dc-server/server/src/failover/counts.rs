@@ -100,7 +100,9 @@ impl CountWriter {
     ) -> Option<CountEntry> {
         // Counting fails only for invalid filters.
         let lookup = FailoverTarget::local(service.clone()).count_lookup(None);
-        let count = query::count(state, dc, &lookup).ok().filter(|count| count.total > 0)?;
+        let count = query::count(state, dc, &lookup, view.trust(dc))
+            .ok()
+            .filter(|count| count.total > 0)?;
         let before = self.counts.get(dc, service).filter(|_| count.healthy < count.total);
         let before = before.map(|entry| size::first(entry.count, entry.failed));
         let size = before.and_then(|before| view.follow(before, dc, &lookup, count).ok());

@@ -21,7 +21,7 @@ use api::{failover_policy::FailoverPolicy, prepared_query::QuerySpec, rpc::RpcEr
 
 use super::{
     candidate::{Candidate, Targets},
-    ceiling::{Ceiling, Exemption, TargetStatus, ceilings},
+    ceiling::{Ceiling, Evidence, Exemption, TargetStatus, ceilings},
     plan::{FailoverPlan, FailoverTarget, plan_subject},
     shares::{self, EPSILON, divide, intact_share, percent},
     subject::FailoverSubject,
@@ -37,9 +37,11 @@ pub struct Decision {
     /// the requested target is listed if the decision did not need the others. Changes of the others cannot affect the
     /// decision then, so the cache ignores them.
     pub candidates: Vec<Candidate>,
-    /// The candidates that answer. If none can, the requested target answers with its failed
-    /// instances, but a standby lookup gets no target at all.
+    /// The candidates that answer. If none can, the last resort answers, or else the requested target with its failed
+    /// instances. A standby lookup then gets no target at all.
     pub parts: Vec<TargetPart>,
+    /// Whether the only part has unconfirmed instances. They beat an empty answer, but count for nothing else.
+    pub is_last_resort: bool,
     pub reason: Reason,
     /// The percentage of the lookups that go to other targets than they would without any failure,
     /// drain or stored ceiling.
@@ -66,8 +68,40 @@ pub fn decide(
     let Some((plan, query)) = plan_subject(view, subject)? else { return Ok(None) };
     let is_standby = subject.as_service().is_some_and(|it| it.target.standby);
     let (candidates, outcome) = evaluate(&Targets::new(view, &plan, subject), is_standby)?;
-    let Outcome { parts, reason, moved, limited } = outcome;
-    Ok(Some(Decision { plan, query, candidates, parts, reason, moved, limited }))
+    let Outcome { mut parts, reason, moved, limited } = outcome;
+
+    let may_be_empty = !is_standby && !matches!(reason, Reason::NoMirror | Reason::ChecksIgnored);
+    let unconfirmed =
+        if may_be_empty { last_resort(view, &plan, subject, &candidates)? } else { None };
+    if let Some(target) = unconfirmed {
+        parts = vec![TargetPart { target, share: 1.0 }];
+    }
+    let is_last_resort = unconfirmed.is_some();
+    Ok(Some(Decision { plan, query, candidates, parts, is_last_resort, reason, moved, limited }))
+}
+
+/// Returns the index of the target whose unconfirmed instances answer; `None` if confirmed ones do, or there are none.
+/// Only the servers of a lost datacenter may have failed, so its last known instances count too.
+fn last_resort(
+    view: &FederationView,
+    plan: &FailoverPlan,
+    subject: &FailoverSubject,
+    candidates: &[Candidate],
+) -> Result<Option<usize>, RpcError> {
+    let statuses = || candidates.iter().map(|candidate| candidate.status);
+    let requested = candidates[0].status;
+    let has_answer = statuses().any(|it| it.is_usable())
+        || (requested.reachable && requested.count.available > 0);
+    if has_answer || statuses().all(|it| it.count.healthy + it.count.unconfirmed == 0) {
+        return Ok(None);
+    }
+
+    let assumed = Targets::new(&view.assume_confirmed(), plan, subject).all()?;
+    let usable = (0..candidates.len()).filter(|at| assumed[*at].status.is_usable());
+    // The instances in a drained datacenter may have been stopped on purpose.
+    Ok(usable.min_by_key(|at| {
+        (candidates[*at].status.drained == 100, !candidates[*at].status.reachable)
+    }))
 }
 
 impl Decision {
@@ -117,10 +151,12 @@ impl Decision {
     }
 
     /// Returns whether failover leaves the answer as it is without a policy: the local instances of
-    /// `service` answer alone, without a subset, and their checks apply.
+    /// `service` answer alone, without a subset, are confirmed, and their checks apply.
     pub fn is_unchanged(&self, service: &str) -> bool {
         let is_requested = self.parts == [TargetPart::REQUESTED] && !self.ignores_checks();
-        is_requested && self.candidates[0].target.is_all_of(service)
+        is_requested
+            && self.candidates[0].status.evidence != Evidence::Missing
+            && self.candidates[0].target.is_all_of(service)
     }
 
     /// Returns the field `Failovers` of a prepared query: the number of reachable candidates before the one

@@ -174,7 +174,9 @@ impl FailoverRequests {
         let cost = self.explain_cost(explain);
         let FailoverExplain { service, overload_percent, is_complete, .. } = explain.clone();
         let combine = move || {
-            let mut available = available_weights(&failover.view(), service.as_ref())?;
+            let view = failover.view();
+            let no_mirror = view.without_mirror(&disconnected);
+            let mut available = available_weights(&view, service.as_ref())?;
             available.retain(|service, datacenters| {
                 datacenters.retain(|dc, _| {
                     let visible = is_complete || access.may_read_service(dc, service);
@@ -183,9 +185,9 @@ impl FailoverRequests {
                 });
                 !datacenters.is_empty()
             });
-            let overload = f64::from(overload_percent) / 100.0;
-            let report = report(&lost, overload, &callers, &available, unknown);
-            Ok((FailoverReport { silent, disconnected, ..report }, filtered))
+            let report =
+                report(&lost, f64::from(overload_percent) / 100.0, &callers, &available, unknown);
+            Ok((FailoverReport { no_mirror, silent, disconnected, ..report }, filtered))
         };
         self.context.queries.run(&client, cost, combine).await
     }

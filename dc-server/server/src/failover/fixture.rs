@@ -83,6 +83,18 @@ impl TestFederation {
         }
     }
 
+    /// Marks the first nodes that [`Self::register`] has added for a service and a tag.
+    pub(super) fn mark(
+        &mut self,
+        dc: usize,
+        (name, tag): (&str, &str),
+        nodes: usize,
+        mark: api::catalog::Unconfirmed,
+    ) {
+        let marks = (0..nodes).map(|number| (format!("{name}-{tag}-{number}").into(), Some(mark)));
+        apply(&mut self.states[dc - 1], &WriteOp::MarkNodes { marks: marks.collect() });
+    }
+
     /// Adds a resolver with this `Failover` section to all datacenters.
     pub(super) fn resolver(&mut self, name: &str, failover: &Value) {
         self.entry(&json!({ "Kind": "service-resolver", "Name": name, "Failover": failover }));
@@ -102,6 +114,7 @@ impl TestFederation {
         let view = |home: usize| {
             let others = (0..self.states.len()).filter(|at| *at != home);
             let others = others.map(|at| DatacenterView {
+                mirror: Default::default(),
                 name: dc(at + 1),
                 health,
                 state: Some(state(at)),

@@ -9,6 +9,7 @@
 mod load;
 mod pending_return;
 pub mod report;
+mod unconfirmed;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -148,10 +149,12 @@ impl DatacenterForecast {
                 sizes,
                 overload,
                 failed_paths,
+                unconfirmed,
                 pending_return,
                 ..
             } = &mut forecast.answers;
             failed_paths.retain(|it| is_visible(&it.datacenter, &it.service));
+            unconfirmed.retain(|it| is_visible(&it.datacenter, &it.service));
             if !access.here().allows_all(Resource::Node, Access::Read) {
                 failed_paths.iter_mut().for_each(|it| HIDDEN.clone_into(&mut it.error));
             }
@@ -180,6 +183,7 @@ impl ServiceForecast {
             || self.is_redirected_to_lost
             || !self.answers.now.is_empty()
             || !self.answers.then.is_empty()
+            || !self.answers.unconfirmed.is_empty()
     }
 }
 
@@ -280,6 +284,7 @@ impl Views<'_> {
             sizes: targets.values().flat_map(|it| it.sizes.clone()).collect(),
             overload: targets.values().find_map(|it| it.overload.clone()),
             failed_paths: targets.values().flat_map(|it| it.failed_paths.clone()).collect(),
+            unconfirmed: targets.values().flat_map(|it| it.unconfirmed.clone()).collect(),
             pending_return: targets.values().find_map(|it| it.pending_return.clone()),
             then: if routes.iter().any(would_fail) { Vec::new() } else { then },
             drained: drained().map(|it| it.reason).max().map(|reason| DrainedAnswer {
@@ -301,10 +306,14 @@ impl Views<'_> {
         let now = decision.answering(view, passing);
         let mut then = now.clone();
         let mut drained = None;
+        let mut unconfirmed = unconfirmed::describe(view, &decision);
         if let Some((lost, assumed)) = &self.changed {
             // If the callers' own datacenter is lost, the callers are lost too, and nothing answers them.
             let decision =
                 decide(lost, subject)?.filter(|_| lost.health(lost.home()).accepts_requests());
+            if let Some(after_loss) = &decision {
+                unconfirmed::add_substitutes(&mut unconfirmed, lost, after_loss);
+            }
             then =
                 decision.map(|after_loss| after_loss.answering(lost, passing)).unwrap_or_default();
             drained = decide(assumed, subject)?.map(|after_drain| DrainedAnswer {
@@ -334,6 +343,7 @@ impl Views<'_> {
             ),
             overload: load::overload(view, &decision),
             failed_paths: failed_paths(view, &decision),
+            unconfirmed,
             pending_return: pending_return::describe(view, &decision),
             then,
             drained,

@@ -30,9 +30,10 @@ use crate::metrics::FailoverMetrics;
 const EVENTS_MAX: usize = 20;
 
 /// The reasons that the gauge of moved lookups reports, each with its value of the label `reason`.
-const METRIC_REASONS: [(Reason, &str); 7] = [
+const METRIC_REASONS: [(Reason, &str); 8] = [
     (Reason::TooFewHealthy, "too-few-healthy"),
     (Reason::Unreachable, "unreachable"),
+    (Reason::Unconfirmed, "unconfirmed"),
     (Reason::Degraded, "degraded"),
     (Reason::PathFails, "path-fails"),
     (Reason::Errors, "errors"),

@@ -33,8 +33,9 @@ use state::failovers::{CeilingCause, ReturnPhase, StoredCeiling};
 
 use super::{
     candidate::Candidate,
-    ceiling::{Ceiling, TargetStatus, ceilings},
+    ceiling::{Ceiling, Evidence, TargetStatus, ceilings},
     comparison::Comparison,
+    pause::PausedTargets,
     shares::{EPSILON, divide, intact_share},
 };
 
@@ -55,13 +56,14 @@ pub struct ProgressMemory {
     /// For each target whose lookups have returned: until when a new failure counts as a relapse, and the
     /// number of its relapses so far.
     probations: BTreeMap<Text, (Duration, u8)>,
+    pub(super) paused: PausedTargets,
 }
 
 impl ProgressMemory {
     /// Returns when to check the service again although nothing has changed; `None` if nothing is remembered.
     pub fn next_check(&self) -> Option<Duration> {
         let probations = self.probations.values().map(|(end, _)| end);
-        self.next_steps.values().chain(probations).min().copied()
+        self.next_steps.values().chain(probations).copied().chain(self.paused.next_check()).min()
     }
 }
 
@@ -250,6 +252,7 @@ impl Timers<'_> {
             _ if limit <= next.percent || !is_complete => {
                 next.phase = ReturnPhase::from_flags(false, next.phase != ReturnPhase::Waiting);
             }
+            _ if status.evidence == Evidence::Awaited => {}
             CeilingCause::Errors => next.percent = limit,
             _ if status.is_urgent && !needs_permission(self.policy, &next) => next.percent = limit,
             _ => next = self.raise(next, limit),

@@ -19,6 +19,7 @@ mod capacity;
 mod experience;
 mod majority;
 pub(crate) mod requests;
+mod unconfirmed;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -78,6 +79,8 @@ topology::named_enum! {
         Dependency = "dependency",
         /// Another datacenter does not answer, or its mirror is old or missing.
         Unreachable = "unreachable",
+        /// Instances that would take over are unconfirmed.
+        Unconfirmed = "unconfirmed",
         /// Another datacenter is not healthy, is in a drain, or answers with instances whose checks
         /// fail (`failover.max_failing`).
         Datacenter = "datacenter",
@@ -181,13 +184,26 @@ fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
     };
     let mut findings: Vec<Finding> = facts.stretched.iter().filter_map(majority).collect();
     for service in facts.failover.services.iter().filter(|it| !is_internal_service(&it.service)) {
-        let lost = lost_lookups(facts, service);
+        let mut lost = lost_lookups(facts, service);
+        // Whether the lookups would fail is not known then.
+        if let Some(finding) = unconfirmed::finding(facts, service, !lost.is_empty()) {
+            lost = vec![finding];
+        }
         let capacity = lost.is_empty().then(|| capacity::finding(facts, service)).flatten();
         findings
             .extend(lost.into_iter().chain(capacity).chain(experience::findings(facts, service)));
     }
     for other in facts.others {
         findings.extend(other_datacenter(facts, other));
+    }
+    if facts.failover.no_mirror.contains(facts.dc) {
+        let text = "is lost, and there is no copy of its catalog: services that only ran there are not listed";
+        findings.push(Finding::new(
+            Readiness::Unknown,
+            ReadinessRule::Unreachable,
+            facts.dc.as_str(),
+            text,
+        ));
     }
     if facts.is_primary {
         findings.push(Finding::new(
@@ -355,7 +371,10 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
 
 impl ReadinessRule {
     pub fn is_about_service(self) -> bool {
-        matches!(self, Self::Nowhere | Self::Capacity | Self::Path | Self::Errors)
+        matches!(
+            self,
+            Self::Nowhere | Self::Unconfirmed | Self::Capacity | Self::Path | Self::Errors
+        )
     }
 }
 

@@ -18,6 +18,7 @@ use state::{
     watch::WatchTopic,
 };
 use tokio::time::Instant;
+use wan_federation::health::timeline::TimelineEventKind;
 
 use super::{
     Failover, candidate::Targets, plan::plan_subject, progress::permit_return,
@@ -79,7 +80,11 @@ impl FailoverRequests {
     ///
     /// It also ends moves because of errors and the protection by `max_failing`, resets relapses, and accepts
     /// a smaller registered size as normal. Targets must still recover and wait for the hold-down time.
-    pub(crate) async fn permit_return(&self, service: &Text) -> Result<Answer, RpcError> {
+    pub(crate) async fn permit_return(
+        &self,
+        request: &RpcRequest,
+        service: &Text,
+    ) -> Result<Answer, RpcError> {
         let wanted = fold(service);
         let has_ended_moves = self.end_error_moves(&wanted).await?;
         let view = self.failover.view();
@@ -97,6 +102,14 @@ impl FailoverRequests {
         changes.write(&self.context.raft).await?;
         let has_changed =
             has_ended_moves || !changes.failovers.is_empty() || !changes.sizes.is_empty();
+        if has_changed {
+            let subject = (&self.context.home, TimelineEventKind::Return);
+            let details = format!(": {}", if wanted.is_empty() { "all services" } else { &wanted });
+            let actor = self.context.actor(request);
+            self.context
+                .record_action(&actor, subject, "return permitted".to_owned(), &details)
+                .await;
+        }
         Ok(Answer::plain(if has_changed { "true" } else { "false" }))
     }
 }

@@ -17,7 +17,7 @@ use state::{
 use topology::Datacenter;
 
 use super::{
-    candidate::{Candidate, Targets},
+    candidate::{Candidate, Targets, compare},
     check_limit::ignoring_checks,
     plan::{FailoverPlan, plan_subject},
     progress::{ProgressMemory, adopt_waits, advance, awaits_permission},
@@ -208,6 +208,11 @@ impl RecordFacts<'_> {
         memory: &mut ProgressMemory,
     ) -> Vec<StoredCeiling> {
         let policy = &targets.plan.policy;
+        let pause_end =
+            |it: &Candidate| self.view.pause_end(it.target.datacenter(self.view), self.now);
+        if memory.paused.update(&mut targets.candidates, pause_end, self.now) {
+            compare(&targets.plan, &mut targets.candidates);
+        }
         if let Some(survey) = self.survey {
             adopt_waits(targets.plan.comparison(), &mut targets.candidates, &survey.waiting);
         }

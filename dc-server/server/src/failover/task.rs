@@ -38,6 +38,7 @@ use super::{
     check_limit::failing_percent,
     counts::CountWriter,
     moves::MoveReporter,
+    outages::MirrorState,
     service_records::{RecordFacts, ServiceTimers},
     share_log::ShareSampler,
     survey::Survey,
@@ -87,9 +88,9 @@ pub(super) struct RecordChanges {
 /// The inputs that all services share. If one of them changes, every service must be checked again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct FailoverRules {
-    /// The datacenters, with their health and whether they have a mirror. They are in order of their distance
+    /// The datacenters, with their health and the state of their mirror. They are in order of their distance
     /// only if decisions depend on that, because datacenters at similar distances often change places.
-    datacenters: Vec<(Datacenter, DatacenterHealth, bool)>,
+    datacenters: Vec<(Datacenter, DatacenterHealth, Option<MirrorState>)>,
     removed: Vec<Datacenter>,
     resolvers_index: u64,
     drains_index: u64,
@@ -177,6 +178,7 @@ impl FailoverRecorder {
     async fn observe(&mut self) -> (FederationView, BTreeSet<FoldedKey>) {
         let view = self.failover.view();
         let mut changed = self.counts.update(&view).await;
+        let observed_at = self.failover.start.elapsed();
 
         let state = view.rules();
         if state.failovers().changed_since(&self.failovers).next().is_some() {
@@ -192,14 +194,21 @@ impl FailoverRecorder {
         let limits = state.caller_limits().clone();
         let limited =
             Vec::from_iter(limits.changed_since(&before.limits).map(|(it, _)| it.clone()));
-        let wakes_lookups = drains != before.drains || !limited.is_empty();
+        let mirrors = &self.failover.mirrors;
+        let remote = view.datacenters()[1..].iter().map(|dc| {
+            (dc.name.clone(), dc.health, mirrors.get(&dc.name).and_then(|mirror| mirror.age()))
+        });
+        let outages = before.outages.next(remote, mirrors.limits(), observed_at);
+        let wakes_lookups = drains != before.drains
+            || !limited.is_empty()
+            || outages.changes_decisions(&before.outages);
         if drains != before.drains {
             self.shares.mark_all();
         }
         changed.extend(limited);
 
         let observations =
-            Arc::new(Observations { counts: self.counts.counts.clone(), drains, limits });
+            Arc::new(Observations { counts: self.counts.counts.clone(), drains, limits, outages });
         self.failover.observations.store(observations.clone());
         if wakes_lookups {
             self.failover.observations_version.send_modify(|version| *version += 1);
@@ -317,8 +326,10 @@ impl FailoverRules {
     fn of(view: &FederationView, failover: &Failover) -> Self {
         let state = view.rules();
         let datacenters = view.datacenters().iter();
-        let mut datacenters =
-            Vec::from_iter(datacenters.map(|dc| (dc.name.clone(), dc.health, dc.state.is_some())));
+        let mut datacenters = Vec::from_iter(
+            datacenters
+                .map(|dc| (dc.name.clone(), dc.health, dc.state.as_ref().map(|_| dc.mirror))),
+        );
         if !failover.services_follow_distance() {
             datacenters.sort_unstable();
         }

@@ -6,10 +6,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use api::{
-    catalog::{CONSUL_SERVICE, CatalogLookup, CheckStatus, LookupSubject, Selection, Text, fold},
+    catalog::{
+        CONSUL_SERVICE, CatalogLookup, CheckStatus, LookupSubject, Selection, Text, Trust, fold,
+    },
     config_entry::{SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER},
     failover_policy::{FailoverPolicy, InstanceCount},
     rpc::RpcError,
@@ -24,7 +27,13 @@ use state::{
 use topology::{Datacenter, drain::DatacenterDrain};
 use wan_federation::DatacenterHealth;
 
-use super::{counts::InstanceCounts, plan::FailoverTarget, size, usage::is_internal_service};
+use super::{
+    counts::InstanceCounts,
+    outages::{MirrorState, Outages},
+    plan::FailoverTarget,
+    size,
+    usage::is_internal_service,
+};
 use crate::query;
 
 #[derive(Debug, Clone)]
@@ -42,6 +51,8 @@ pub struct FederationView {
     observations: Arc<Observations>,
     /// Datacenters that count as completely drained, whatever their records say.
     assumed_drained: Vec<Datacenter>,
+    /// Whether unconfirmed instances count as healthy.
+    is_last_resort: bool,
 }
 
 /// What a server knows beside its state and its mirrors.
@@ -54,6 +65,7 @@ pub struct Observations {
     /// The stored limits for failed paths and errors. Decisions read this copy instead of the state, so that
     /// cached lookups and forecasts see a change at the same time.
     pub limits: CallerLimitTable,
+    pub outages: Outages,
 }
 
 #[derive(Debug, Clone)]
@@ -63,6 +75,7 @@ pub struct DatacenterView {
     /// The local state, or the mirror (this server's copy of the catalog) of a remote datacenter;
     /// `None` if there is no mirror yet.
     pub state: Option<Arc<CurrentState>>,
+    pub mirror: MirrorState,
 }
 
 impl FederationView {
@@ -74,7 +87,12 @@ impl FederationView {
         others: impl IntoIterator<Item = DatacenterView>,
     ) -> Self {
         let health = DatacenterHealth::Healthy;
-        let home = DatacenterView { name: home, health, state: Some(state.clone()) };
+        let home = DatacenterView {
+            name: home,
+            health,
+            state: Some(state.clone()),
+            mirror: MirrorState::Current,
+        };
         Self {
             datacenters: [home].into_iter().chain(others).collect(),
             failovers: state.failovers().clone(),
@@ -82,10 +100,14 @@ impl FederationView {
             default,
             observations: Arc::default(),
             assumed_drained: Vec::new(),
+            is_last_resort: false,
         }
     }
 
-    pub fn with_observations(self, observations: Arc<Observations>) -> Self {
+    pub fn with_observations(mut self, observations: Arc<Observations>) -> Self {
+        for dc in &mut self.datacenters {
+            dc.mirror = observations.outages.mirror(&dc.name).unwrap_or(dc.mirror);
+        }
         Self { observations, ..self }
     }
 
@@ -98,6 +120,7 @@ impl FederationView {
         // The datacenter may be marked as lost, but its agent has just sent a request, so its instances may
         // still run.
         self.datacenters[0].health = DatacenterHealth::Healthy;
+        self.datacenters[0].mirror = MirrorState::Current;
         let observations = Observations {
             limits: CallerLimitTable::default(),
             ..Observations::clone(&self.observations)
@@ -122,6 +145,41 @@ impl FederationView {
     /// earlier call; real drains still apply.
     pub fn assume_drained(&self, drained: &[Datacenter]) -> Self {
         Self { assumed_drained: drained.to_vec(), ..self.clone() }
+    }
+
+    /// Returns the view in which the last known state of each datacenter is true, unless it is older than `max_stale`.
+    pub fn assume_confirmed(&self) -> Self {
+        let mut view = Self { is_last_resort: true, ..self.clone() };
+        for dc in view.datacenters.iter_mut().filter(|dc| dc.mirror != MirrorState::Expired) {
+            dc.health = DatacenterHealth::Healthy;
+            dc.mirror = MirrorState::Current;
+        }
+        view
+    }
+
+    /// Returns which unconfirmed instances in `dc` count as healthy for the callers of this view.
+    pub fn trust(&self, dc: &Datacenter) -> Trust {
+        if self.is_last_resort {
+            Trust::LastResort
+        } else if dc == self.home() {
+            Trust::Local
+        } else {
+            Trust::Remote
+        }
+    }
+
+    /// Returns those of the datacenters whose catalog this server lacks.
+    pub fn without_mirror(&self, datacenters: &[Datacenter]) -> Vec<Datacenter> {
+        datacenters.iter().filter(|dc| self.state(dc).is_none()).cloned().collect()
+    }
+
+    pub fn mirror_state(&self, dc: &Datacenter) -> MirrorState {
+        self.datacenter(dc).map_or(MirrorState::Expired, |dc| dc.mirror)
+    }
+
+    /// Returns until when the latest outage of a datacenter counts as a pause; `None` if that time is over.
+    pub fn pause_end(&self, dc: &Datacenter, now: Duration) -> Option<Duration> {
+        self.observations.outages.pause_end(dc, self.health(dc), now)
     }
 
     /// Returns the datacenter of the callers.
@@ -181,7 +239,7 @@ impl FederationView {
         // Without a mirror, nothing is known to have changed.
         let Some(state) = self.state(dc) else { return Ok(before) };
         let new = if count.newest > before.newest {
-            query::count_since(state, dc, lookup, before.newest + 1)?
+            query::count_since(state, dc, lookup, self.trust(dc), before.newest + 1)?
         } else {
             InstanceCount::default()
         };
@@ -236,10 +294,11 @@ impl FederationView {
         if let LookupSubject::Health { service, .. } = &lookup.subject
             && lookup.selection == Selection::default()
             && let Some(count) = self.counts().current(dc, state, &fold(service))
+            && count.unconfirmed == 0
         {
             return Ok(count);
         }
-        query::count(state, dc, lookup)
+        query::count(state, dc, lookup, self.trust(dc))
     }
 
     /// Returns the percentage of a service's lookups that a drain moves away from `dc`, for the

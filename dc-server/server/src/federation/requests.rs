@@ -8,7 +8,7 @@
 //!
 //! Servers that don't respond in time are listed in the answer.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use api::{
     acl::{Authorizer, Resource},
@@ -18,17 +18,19 @@ use api::{
     },
 };
 use lan_agent::servers::fallback::{self, FALLBACK_SERVERS_MAX, FallbackServer};
+use state::ReplicatedState;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use topology::{Datacenter, MemberProfile, NodeName};
 use wan_federation::{
     Federation,
-    health::timeline::TimelineEvent,
+    health::timeline::{TimelineEvent, TimelineEventKind},
     pool::removal::{RemovalError, RemovalRequest},
 };
 
 use super::{
     diagnosis,
     mirror::{MIRRORS_TAG, Mirrors},
+    primary::PRIMARY_TAG,
     removal::RemovalStore,
     status::{LocalServerInfo, overview},
     timeline::MergedTimeline,
@@ -67,17 +69,22 @@ impl FederationRequests {
     /// Removes a datacenter, or allows it to join again. Answers when that is saved on disk.
     pub(crate) async fn remove_datacenter(
         &self,
+        request: &RpcRequest,
         dc: &Datacenter,
         mode: RemovalMode,
     ) -> Result<Answer, RpcError> {
         let federation = self.context.require_federation()?;
-        let request = match mode {
-            RemovalMode::IfGone => RemovalRequest::Remove,
-            RemovalMode::Force => RemovalRequest::ForceRemove,
-            RemovalMode::Undo => RemovalRequest::Restore,
+        let (removal, text) = match mode {
+            RemovalMode::IfGone => (RemovalRequest::Remove, "removal requested"),
+            RemovalMode::Force => (RemovalRequest::ForceRemove, "forced removal requested"),
+            RemovalMode::Undo => (RemovalRequest::Restore, "readmission requested"),
         };
-        federation.remove(dc.clone(), request).await.map_err(removal_error)?;
+        federation.remove(dc.clone(), removal).await.map_err(removal_error)?;
         let saved = self.removals.save(federation).await;
+        let subject = (dc, TimelineEventKind::Removal);
+        self.context
+            .record_action(&self.context.actor(request), subject, text.to_owned(), "")
+            .await;
         saved.map_err(|error| {
             RpcError::Failed(format!(
                 "done, but could not be saved and will be lost after a restart: {error}"
@@ -93,7 +100,17 @@ impl FederationRequests {
         change: PrimaryChange,
     ) -> Result<Answer, RetryReason> {
         self.context.require_federation()?;
-        self.context.primary.change(request.clone(), change).await.map_err(RetryReason::from_answer)
+        let Context { home, primary, .. } = &*self.context;
+        let is_promotion = matches!(change, PrimaryChange::Promote { .. });
+        let before = primary.current();
+        let answer =
+            primary.change(request.clone(), change).await.map_err(RetryReason::from_answer)?;
+        if is_promotion && primary.current() != before {
+            let subject = (home, TimelineEventKind::Primary);
+            let text = format!("promotion requested, in place of {}", before.dc);
+            self.context.record_action(&self.context.actor(request), subject, text, "").await;
+        }
+        Ok(answer)
     }
 
     /// Tests the paths to some addresses, or to all servers.
@@ -152,6 +169,7 @@ impl FederationRequests {
             term: self.context.raft.term(),
             applied: self.context.raft.applied(),
             primary: self.context.primary.current(),
+            primary_disputed_by: self.disputing_datacenters(federation, &state),
             restored: if sees_all_services(&*self.context.authorize(request, &self.context.home)?) {
                 state.primary().restored().to_vec()
             } else {
@@ -172,6 +190,27 @@ impl FederationRequests {
         )
     }
 
+    /// Returns the datacenters with a server that is configured for another primary. A promotion overrides the
+    /// configuration, and without global records the primary makes no difference.
+    fn disputing_datacenters(
+        &self,
+        federation: &Federation,
+        state: &ReplicatedState,
+    ) -> Vec<String> {
+        let primary = self.context.primary.current();
+        if primary.epoch > 0
+            || (state.config_entries().is_empty() && state.acl().global().is_empty())
+        {
+            return Vec::new();
+        }
+        let members = federation.members();
+        let servers =
+            members.iter().filter(|member| member.is_alive()).map(|member| &member.profile);
+        let disputing = servers
+            .filter(|it| it.tags.get(PRIMARY_TAG).is_some_and(|dc| dc != primary.dc.as_str()));
+        BTreeSet::from_iter(disputing.map(|server| server.dc.to_string())).into_iter().collect()
+    }
+
     /// Returns the events of all servers. A blocking query waits until the index differs from the
     /// given one.
     async fn federation_timeline(
@@ -183,8 +222,17 @@ impl FederationRequests {
         let federation = self.context.require_federation()?;
         let waits = self.context.wait_deadline(request);
         loop {
-            let timeline =
+            let mut timeline =
                 MergedTimeline::merge(self.gather(federation, request, scope).await?, about);
+            if scope == FederationScope::Federation {
+                let mut actions = self.context.actions.events().await;
+                actions.retain(|action| about.is_none_or(|about| *about == action.about));
+                hide_in_events(
+                    &mut actions,
+                    &*self.context.authorize(request, &self.context.home)?,
+                );
+                timeline.add(actions);
+            }
             let next = Instant::now() + FOLLOW_INTERVAL;
             match waits {
                 Some((index, until)) if timeline.index() == index && next < until => {

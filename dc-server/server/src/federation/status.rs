@@ -36,6 +36,8 @@ pub struct LocalServerInfo {
     /// The last applied index of the Raft log.
     pub applied: u64,
     pub primary: Primary,
+    /// See [`PrimaryDatacenter::disputed_by`].
+    pub primary_disputed_by: Vec<String>,
     /// Names of records whose latest change the primary lacked and got from this datacenter.
     pub restored: Vec<Text>,
     /// The datacenters whose drain has not ended.
@@ -71,6 +73,7 @@ pub fn overview(
         primary: Some(PrimaryDatacenter {
             datacenter: home.primary.dc.to_string(),
             epoch: home.primary.epoch,
+            disputed_by: home.primary_disputed_by.clone(),
             restored: home.restored.iter().map(Text::to_string).collect(),
         }),
         datacenters: std::iter::once(local_datacenter(&me.dc, home, report))

@@ -58,6 +58,11 @@ impl MergedTimeline {
         Self(Timeline { events, servers: servers.into_values().collect(), unreachable })
     }
 
+    /// Adds events that the servers may no longer have on their own timelines.
+    pub fn add(&mut self, events: Vec<TimelineEvent>) {
+        self.0.events = merge(events.into_iter().chain(std::mem::take(&mut self.0.events)));
+    }
+
     /// Returns a number that changes whenever a server has new events or the set of servers
     /// changes. Never 0.
     pub fn index(&self) -> u64 {

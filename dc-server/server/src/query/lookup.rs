@@ -16,7 +16,8 @@ use std::{
 use api::{
     catalog::{
         AddressMatches, AnswerFormat, CatalogLookup, CatalogService, CheckStatus, CheckView,
-        HealthCheck, LookupSubject, NodeView, Presentation, Selection, Text, WeightScale, fold,
+        HealthCheck, LookupSubject, NodeView, Presentation, Selection, Text, Trust, WeightScale,
+        fold,
     },
     failover_policy::InstanceCount,
     filter::{self, Filter},
@@ -161,8 +162,9 @@ pub fn count(
     state: &ReplicatedState,
     home: &Datacenter,
     lookup: &CatalogLookup,
+    trust: Trust,
 ) -> Result<InstanceCount, RpcError> {
-    count_since(state, home, lookup, 0)
+    count_since(state, home, lookup, trust, 0)
 }
 
 /// Counts the matching instances whose create index is at least `index`.
@@ -170,6 +172,7 @@ pub fn count_since(
     state: &ReplicatedState,
     home: &Datacenter,
     lookup: &CatalogLookup,
+    trust: Trust,
     index: u64,
 ) -> Result<InstanceCount, RpcError> {
     let (LookupSubject::Health { service, .. } | LookupSubject::Service(service)) = &lookup.subject
@@ -195,6 +198,15 @@ pub fn count_since(
         };
         count.total += 1;
         count.total_weight += u64::from(weights.passing.max(1));
+        let node = &found.0.node().value;
+        if node.unconfirmed.is_some() && !is_critical(&found) {
+            count.unconfirmed += 1;
+            count.unconfirmed_by = count.unconfirmed_by.max(node.unconfirmed);
+        }
+        if !trust.includes(node) {
+            continue;
+        }
+
         if is_healthy {
             count.healthy += 1;
             count.healthy_weight += u64::from(weights.passing.max(1));
@@ -233,7 +245,9 @@ pub fn healthy_addresses(
         let address = if service.address.is_empty() { &node.address } else { &service.address };
         (address.clone(), service.port)
     };
-    instances(state.catalog(), service, &selector, is_healthy).into_iter().map(address).collect()
+    let mut found = instances(state.catalog(), service, &selector, is_healthy);
+    found.retain(|(host, _)| Trust::Remote.includes(&host.node().value));
+    found.into_iter().map(address).collect()
 }
 
 /// Tells whether no check of the node itself is critical.
@@ -313,6 +327,12 @@ pub(super) fn body(
         LookupSubject::Health { service, passing } => {
             let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, sample.portion);
             let mut found = instances(catalog, service, &selector, is_shown);
+            if !selection.no_failover {
+                prefer_confirmed(
+                    &mut found,
+                    if remote.is_some() { Trust::Remote } else { Trust::Local },
+                );
+            }
             let shown = Presentation { weight: sample.apply(&mut found), ..shown };
             let view = json::CatalogView { presentation: shown, ..view };
             selector.with_destinations(catalog, service, &found, |found| {
@@ -348,6 +368,14 @@ pub(super) fn body(
 /// Tells whether the checks of an instance permit a lookup of its service's health to return it.
 fn is_shown(found: &PlacedInstance<'_>, only_passing: bool, portion: InstancePortion) -> bool {
     if portion.ignores_checks { is_on_live_node(found) } else { !only_passing || is_passing(found) }
+}
+
+/// Removes the unconfirmed instances that callers would use, unless they are the only ones.
+fn prefer_confirmed(found: &mut Vec<PlacedInstance<'_>>, trust: Trust) {
+    let is_confirmed = |(host, _): &PlacedInstance<'_>| trust.includes(&host.node().value);
+    if found.iter().any(|instance| is_confirmed(instance) && !is_critical(instance)) {
+        found.retain(|instance| is_confirmed(instance) || is_critical(instance));
+    }
 }
 
 fn summaries(home: &Datacenter, catalog: &Catalog, selector: &RecordSelector<'_>) -> Bytes {

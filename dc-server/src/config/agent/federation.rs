@@ -26,7 +26,7 @@ use server::{
     federation::mirror::policy::StalenessLimits,
 };
 use topology::{Datacenter, gateway::GATEWAYS_MAX, member::LABEL_LEN_MAX};
-use wan_federation::pool::gateway_directory;
+use wan_federation::{health::DETECTION_TIME, pool::gateway_directory};
 
 use crate::config::{
     build::ConfigBuilder,
@@ -38,8 +38,12 @@ use crate::config::{
     settings::SettingValue,
 };
 
+/// Until a datacenter is marked as lost, requests to it wait for their timeouts.
+const DETECTION_TIME_MAX: Duration = Duration::from_secs(5 * 60);
+
 pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("federation", Block),
+    used("federation.detection_time", Time).default_time(DETECTION_TIME),
     used("federation.detours", Bool).default_true(),
     used("federation.gateways", TextList).templates(),
     used("federation.mirrors", Bool).default_true(),
@@ -91,6 +95,9 @@ pub struct FederationOptions {
     /// Maximum age of a mirror that answers, even if its datacenter is unreachable.
     #[serde(serialize_with = "go_json::duration")]
     pub max_stale: Duration,
+    /// The longest silence that does not make a datacenter lost.
+    #[serde(serialize_with = "go_json::duration")]
+    pub detection_time: Duration,
 }
 
 impl ConfigBuilder<'_> {
@@ -102,7 +109,17 @@ impl ConfigBuilder<'_> {
             mirror_kv: self.mirror_kv(),
             mirror_max_age: self.duration("federation.mirror_max_age"),
             max_stale: self.duration("federation.max_stale"),
+            detection_time: self.detection_time(),
         }
+    }
+
+    fn detection_time(&mut self) -> Duration {
+        const PATH: &str = "federation.detection_time";
+        let time = self.duration(PATH);
+        if !(DETECTION_TIME..=DETECTION_TIME_MAX).contains(&time) {
+            self.add_bad_value(PATH, "a duration from 1s to 5m", topology::duration::format(time));
+        }
+        time
     }
 
     fn gateways(&mut self) -> Vec<String> {

@@ -73,7 +73,15 @@ impl Catalog {
         if let Some(old_key) = self.key_by_id(node).filter(|old_key| old_key != key) {
             self.remove_node(changes, &old_key);
         }
-        self.put_node(changes, node.clone(), create_index);
+        let node = self.with_mark(key, node);
+        self.put_node(changes, node, create_index);
+    }
+
+    /// Returns the record that a registration stores. Registering confirms a node, unless only its lease can do that.
+    fn with_mark(&self, key: &FoldedKey, node: &CatalogNode) -> CatalogNode {
+        let known = self.hosts.get(key).filter(|_| node.lease().is_some());
+        let unconfirmed = known.and_then(|host| host.node.value.unconfirmed);
+        CatalogNode { unconfirmed, ..node.clone() }
     }
 
     /// Validates a registration before anything is changed.
@@ -112,7 +120,7 @@ impl Catalog {
     fn changes_node(&self, key: &FoldedKey, registration: &Registration) -> bool {
         match self.hosts.get(key) {
             Some(_) if registration.skip_node_update => false,
-            Some(host) => host.node.value != registration.node,
+            Some(host) => host.node.value != self.with_mark(key, &registration.node),
             None => true,
         }
     }

@@ -20,11 +20,13 @@ pub enum CommandGroup {
     Import,
     /// Checks that follow a session.
     SessionChecks,
+    /// Unconfirmed nodes.
+    Confirmation,
 }
 
 impl CommandGroup {
     /// All groups that this version knows.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Acl,
         Self::Sessions,
         Self::Maintenance,
@@ -32,6 +34,7 @@ impl CommandGroup {
         Self::Mesh,
         Self::Import,
         Self::SessionChecks,
+        Self::Confirmation,
     ];
 
     /// Returns the tag that servers have in the LAN pool if they know the group.
@@ -44,6 +47,7 @@ impl CommandGroup {
             CommandGroup::Mesh => "mesh_commands",
             CommandGroup::Import => "import_commands",
             CommandGroup::SessionChecks => "session_checks",
+            CommandGroup::Confirmation => "confirmation",
         }
     }
 
@@ -63,6 +67,8 @@ impl CommandGroup {
             CommandGroup::Mesh => state.mesh_ca().index() > 0,
             CommandGroup::Import => state.import().is_some(),
             CommandGroup::SessionChecks => state.sessions().all().any(|it| it.sets_checks),
+            // Earlier versions skip its command, so that proves nothing.
+            CommandGroup::Confirmation => false,
         }
     }
 
@@ -76,6 +82,7 @@ impl CommandGroup {
             CommandGroup::Mesh => "the service mesh cannot be used yet",
             CommandGroup::Import => "nothing can be imported yet",
             CommandGroup::SessionChecks => "checks of the type session cannot be used yet",
+            CommandGroup::Confirmation => "leases cannot be used yet",
         }
     }
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use api::{
     acl_record::{AclDefinition, TOKEN},
-    catalog::{Deregistration, Registration, Text},
+    catalog::{Deregistration, Registration, Text, Unconfirmed},
     config_entry::ConfigEntryDefinition,
     mesh_ca::MeshCa,
     prepared_query::PreparedQueryDefinition,
@@ -47,7 +47,7 @@ use crate::{
         RecordKey,
         changes::{ChangeTime, RecordChanges},
     },
-    restore::RestoreScope,
+    restore::{Restore, RestoreScope},
     sessions::Session,
     sizes::ServiceSizes,
     txn,
@@ -249,6 +249,15 @@ commands! {
             updates: Vec<CoordinateUpdate>,
         } => {
             state.coordinates.update(index, updates, &state.catalog, touched);
+            Nothing
+        },
+
+        /// Marks nodes as unconfirmed, or removes their marks. Servers of earlier versions take all nodes as confirmed.
+        46 | OPTIONAL => MarkNodes {
+            #[serde(rename = "m")]
+            marks: Vec<(Text, Option<Unconfirmed>)>,
+        } => {
+            state.catalog.mark_nodes(index, &marks, touched);
             Nothing
         },
 
@@ -470,7 +479,13 @@ commands! {
             /// The leader's clock, for fencing numbers. `None` while a server does not know this field.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             now_ms: Option<u64>,
-        } => state.restore_snapshot(index, time, (id, parts, scope, now_ms), touched)?,
+            /// Whether the restored nodes need a confirmation. `false` while a server does not know this field.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            marks_nodes: bool,
+        } => {
+            let restore = Restore { id, parts, scope, now_ms, marks_nodes };
+            state.restore_snapshot(index, time, restore, touched)?
+        },
 
         /// Deletes the parts of a snapshot that is not going to be restored.
         35 => CancelRestore {

@@ -63,7 +63,13 @@ impl Cluster {
     fn restore(&mut self, snapshot: &[u8], scope: RestoreScope) -> u64 {
         let parts = self.stage(snapshot, 1000);
         assert_eq!(self.state.staged().unwrap().state().map(drop), Ok(()));
-        let restored = self.apply(&WriteOp::RestoreSnapshot { id: ID, parts, scope, now_ms: None });
+        let restored = self.apply(&WriteOp::RestoreSnapshot {
+            id: ID,
+            parts,
+            scope,
+            now_ms: None,
+            marks_nodes: false,
+        });
         assert_eq!(restored, ApplyResult::Done(true));
         assert_eq!(self.state.staged(), None);
         self.state.applied()
@@ -222,6 +228,7 @@ fn a_second_restore_replaces_one_that_was_not_completed() {
         parts,
         scope: RestoreScope::Primary,
         now_ms: None,
+        marks_nodes: false,
     };
     assert!(matches!(cluster.apply(&restore(parts + 1)), ApplyResult::Refused(_)));
     assert_eq!(cluster.state.staged().unwrap().id(), ID);
@@ -335,4 +342,54 @@ fn fencing_numbers_rise_above_those_of_recoveries_that_the_snapshot_lacks() {
     let rebuilt = Cluster::new(2_000).with(&[set("b", "1")]).state;
     let offset = rebuilt.fence_offset_after(5, &snapshot, Some(NOW_MS + 2_000));
     assert!(offset > lost.kv.fence_offset() + 100_000);
+}
+
+#[test]
+fn a_restore_neither_revives_dead_nodes_nor_outdates_running_ones() {
+    use api::catalog::{
+        CatalogService, CheckStatus, HealthCheck, Registration, SERF_HEALTH, Unconfirmed,
+    };
+
+    let register = |node: &str, service: &str, agent: Option<CheckStatus>| {
+        let mut registration = Registration::default();
+        registration.node.name = node.into();
+        registration.node.tagged_addresses.insert("lan".into(), "10.0.0.1".into());
+        registration.service =
+            Some(CatalogService { id: service.into(), name: service.into(), ..Default::default() });
+        registration.checks.extend(agent.map(|status| HealthCheck {
+            id: SERF_HEALTH.into(),
+            status,
+            ..Default::default()
+        }));
+        WriteOp::Register(registration.into())
+    };
+    let alive = Some(CheckStatus::Passing);
+    let saved = [
+        register("dead", "old", alive),
+        register("running", "old", alive),
+        register("external", "old", None),
+    ];
+    let snapshot = Cluster::new(1000).with(&saved).save();
+    let mut cluster = Cluster::new(9000).with(&[
+        register("dead", "new", Some(CheckStatus::Critical)),
+        register("running", "new", alive),
+    ]);
+
+    let parts = cluster.stage(&snapshot, 1000);
+    let scope = RestoreScope::Secondary;
+    cluster.apply(&WriteOp::RestoreSnapshot {
+        id: ID,
+        parts,
+        scope,
+        now_ms: None,
+        marks_nodes: true,
+    });
+
+    let instances = |service: &str| {
+        let nodes =
+            cluster.state.catalog().instances(&service.into()).map(|(host, _)| &host.node().value);
+        Vec::from_iter(nodes.map(|node| (&*node.name, node.unconfirmed)))
+    };
+    assert_eq!(instances("old"), [("dead", Some(Unconfirmed::AgentMissing)), ("external", None)]);
+    assert_eq!(instances("new"), [("running", None)]);
 }

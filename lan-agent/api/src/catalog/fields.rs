@@ -71,7 +71,7 @@ impl<'a> Field<'a> {
 impl<'a> NodeView<'a> {
     /// Returns the fields in the order of answers.
     pub fn fields(self) -> [Field<'a>; 7] {
-        let CatalogNode { name, id, address, tagged_addresses, meta } = self.node;
+        let CatalogNode { name, id, address, tagged_addresses, meta, .. } = self.node;
         [
             Field::new("ID", FieldValue::Text(id)),
             Field::new("Node", FieldValue::Text(name)),

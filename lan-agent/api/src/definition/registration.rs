@@ -112,6 +112,7 @@ pub(super) fn node(
         address: fields.text("address")?,
         tagged_addresses: fields.get("taggedaddresses")?,
         meta: fields.get(meta)?,
+        unconfirmed: None,
     })
 }
 

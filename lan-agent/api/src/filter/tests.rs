@@ -49,6 +49,7 @@ fn row() -> FilterTestRow {
             address: text("10.0.0.1"),
             tagged_addresses: [(text("lan"), text("10.0.0.1"))].into(),
             meta: [(text("rack"), text("r1"))].into(),
+            unconfirmed: None,
         },
         service: CatalogService {
             id: text("web-1"),

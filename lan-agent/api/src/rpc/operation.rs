@@ -122,6 +122,12 @@ operations! {
     73 SessionRenew { id: Text } =>
         effect: Write, place: Leader, priority: Essential, needs: Records, len: id.len();
 
+    /// Confirms the nodes that name this lease for [`LEASE_TIME`](crate::catalog::LEASE_TIME). Returns `true`, or
+    /// `false` if no node names it.
+    106 LeaseRenew { name: Text } =>
+        effect: Write, place: Leader, priority: Essential,
+        needs: exact(Resource::Node, Access::Write, name), len: name.len();
+
     /// Reads from the catalog.
     14 Lookup(lookup: CatalogLookup) =>
         effect: Read, place: Leader,
@@ -263,6 +269,11 @@ operations! {
     /// that is not empty. Used only by servers.
     95 HeldLocks { sessions_and_keys: Vec<(Text, Text)> } =>
         effect: Read, place: Leader, priority: Internal, needs: Server;
+
+    /// Hands over new entries in the record of who acted, as JSON. Returns all entries, unless `digest` is that of the
+    /// record afterwards. Used only by servers.
+    107 ExchangeActions { actions: Text, digest: u64, scope: FederationScope } =>
+        effect: Read, place: AnyServer, priority: Internal, needs: Server;
 
     /// Reports or reads what callers experience: failed paths and errors. Returns JSON.
     96 Signals(request: SignalRequest) =>

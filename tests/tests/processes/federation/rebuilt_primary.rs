@@ -59,6 +59,9 @@ async fn rebuilt_primary_keeps_newer_global_records_unless_the_operator_asks_for
         preview.ends_with(&format!("would be undone in all datacenters:{changes}")),
         "{preview}"
     );
+    let misplaced =
+        client.put("/v1/snapshot?dry-run", std::fs::read(&backup).unwrap()).await.unwrap();
+    assert_eq!(misplaced.status, StatusCode::BAD_REQUEST);
     wait_for(&cluster, "new", "old").await;
 
     // The new cluster starts before it can reach dc2.

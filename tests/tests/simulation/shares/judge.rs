@@ -8,9 +8,9 @@
 //! | quiet | Ordinary work raises no alert, and moves no lookups unless the policy asks for that |
 //! | no harm | Few states overload an instance clearly more than the simplest rule would, unless the status reports an order |
 //! | useful | `by_capacity` serves nearly as much as the best possible distribution |
-//! | no dead end | Callers get a healthy instance if there is one, a health URL says 200, and all lookups return after the repair |
-//! | true | The status, the forecast and "drained" say what callers get |
-//! | no memory | Restarts of servers change no share |
+//! | no dead end | Callers get a healthy instance if there is one and else the last known ones, a health URL says 200, and all lookups return after the repair |
+//! | true | The status, the forecast, "drained" and the health URL say what callers get |
+//! | no memory | Restarts of servers and short pauses change no share |
 //!
 //! A failure prints its story, without the steps that do not matter.
 
@@ -67,16 +67,48 @@ fn callers_are_never_worse_off() {
     }
 }
 
+/// The day above only draws some kinds of incidents. This one has all of them, but too few services for statistics.
+#[test]
+fn callers_are_served_through_every_kind_of_incident() {
+    for seed in seeds::of(0..1) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let incidents = Vec::from_iter(all_incidents(&mut rng).into_iter().map(Some));
+        let generate = |number| Story::generate(number, incidents.len(), &mut rng);
+        let stories = Vec::from_iter((0..SERVICES / 5).map(generate));
+
+        let verdict = day::run(seed, &stories, &incidents);
+        let failures = verdict.examples().into_iter().filter(|it| it.property != Property::NoHarm);
+        let failures = Vec::from_iter(
+            failures.map(|it| format!("{:?}: {}", it.property, it.lines.join("\n  "))),
+        );
+        assert!(failures.is_empty(), "{}", failures.join("\n"));
+    }
+}
+
 /// Returns what happens after each period. The first half of the day has no incidents, so that the services have a history.
 fn incidents(rng: &mut SmallRng) -> Vec<Option<Incident>> {
-    let mut dc = || rng.random_range(0..DATACENTERS);
-    let mut incidents = vec![Incident::RollingRestart, Incident::Restart(dc())];
-    let outages = [Incident::Isolation(dc()), Incident::Loss(dc()), Incident::Drain(dc())];
-    let left_out = rng.random_range(0..outages.len());
-    incidents.extend((0..outages.len()).filter(|at| *at != left_out).map(|at| outages[at]));
+    let calm = vec![None; PERIODS / 2];
+    calm.into_iter().chain(all_incidents(rng).into_iter().map(Some)).take(PERIODS).collect()
+}
+
+/// Returns one incident of each kind, in random order.
+fn all_incidents(rng: &mut SmallRng) -> Vec<Incident> {
+    let rebuilt = rng.random_range(1..DATACENTERS);
+    let mut incidents =
+        vec![Incident::RollingRestart, Incident::LeaderWithoutWan, Incident::Rebuild(rebuilt)];
+    let kinds = [
+        Incident::Restart,
+        Incident::Isolation,
+        Incident::Loss,
+        Incident::Drain,
+        Incident::ColdStart,
+        Incident::DeadSource,
+        Incident::Restore,
+        Incident::Pause,
+    ];
+    incidents.extend(kinds.map(|kind| kind(rng.random_range(0..DATACENTERS))));
     incidents.shuffle(rng);
-    let calm = vec![None; PERIODS - incidents.len()];
-    calm.into_iter().chain(incidents.into_iter().map(Some)).collect()
+    incidents
 }
 
 /// Returns the same kind of violation with as few steps as possible. Services do not affect each other, so one day

@@ -107,7 +107,7 @@ fn the_servers_never_move() {
 fn no_instances_without_a_mirror_are_unknown() {
     let state = Arc::default();
     let reason = |health| {
-        let other = DatacenterView { name: dc(2), health, state: None };
+        let other = DatacenterView { mirror: Default::default(), name: dc(2), health, state: None };
         let policy = Some(Arc::new(FailoverPolicy::default()));
         answer(&FederationView::new(dc(1), Arc::clone(&state), policy, [other]), &web()).1
     };
@@ -236,7 +236,7 @@ proptest! {
         let complete = federation("web", &counts).views().remove(0);
         let known = complete.datacenters()[1..].iter().zip(&others).map(|(dc, (_, is_lost, has_mirror))| {
             let health = if *is_lost { DatacenterHealth::Lost } else { dc.health };
-            DatacenterView { name: dc.name.clone(), health, state: dc.state.clone().filter(|_| *has_mirror) }
+            DatacenterView { mirror: Default::default(), name: dc.name.clone(), health, state: dc.state.clone().filter(|_| *has_mirror) }
         });
         let state = complete.datacenters()[0].state.clone().unwrap();
         let policy = Some(Arc::default());

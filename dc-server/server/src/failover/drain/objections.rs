@@ -35,9 +35,10 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
     let mut objections: Vec<Finding> = Vec::new();
     for mut finding in findings(facts).into_iter().filter(|it| it.accepted.is_none()) {
         let forbids = match finding.rule {
-            ReadinessRule::Nowhere | ReadinessRule::Path | ReadinessRule::Errors => {
-                is_drained(&finding.subject)
-            }
+            ReadinessRule::Nowhere
+            | ReadinessRule::Unconfirmed
+            | ReadinessRule::Path
+            | ReadinessRule::Errors => is_drained(&finding.subject),
             ReadinessRule::Capacity => {
                 let is_low = finding.use_max.is_some_and(|max| max < DRAINED_USE_MIN);
                 is_drained(&finding.subject) && (finding.answer == Readiness::No || is_low)

@@ -46,6 +46,9 @@ pub struct DrainFacts {
     /// A text such as `dc3 is lost` if another datacenter is lost. A practice ends then, and a
     /// drain moves no further lookups unless the rule `datacenter` is overridden.
     pub emergency: Option<String>,
+    /// Whether an outage of another datacenter may still turn out to be a pause. The drain then takes no step, but needs no
+    /// operator either.
+    pub is_interrupted: bool,
     pub rules: RuleCheck,
     /// The objection that callers cannot reach the instances that take over, or get errors from them; `None`
     /// without one.
@@ -85,6 +88,9 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
         let ended =
             end_practice(stepped(drain, now_ms), outcome, reason, facts.catalog_index, now_ms);
         return Some(DatacenterDrain { state: DrainState::Returned, share: 0, ..ended });
+    }
+    if facts.is_interrupted && drain.state != DrainState::Returning {
+        return None;
     }
     if let Some(suspended) = suspend(drain, facts, now_ms) {
         return Some(suspended);

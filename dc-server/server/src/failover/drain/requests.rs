@@ -20,6 +20,7 @@ use topology::{
     letter_case::is_same_name,
 };
 use tracing::warn;
+use wan_federation::health::timeline::TimelineEventKind;
 
 use crate::failover::{
     drain::{
@@ -78,7 +79,8 @@ impl FailoverRequests {
         if !is_dry_run {
             drain::store(&self.context.raft, vec![next.clone()]).await?;
             let (text, details) = describe(&next, change, &overridden);
-            drain::record(federation, dc, text, &details).await;
+            let subject = (dc, TimelineEventKind::Drain);
+            self.context.record_action(&self.context.actor(request), subject, text, &details).await;
             *self.readiness.lock() = None;
             drain::wait_until_spread(federation, &next).await;
         }

@@ -28,7 +28,7 @@ use super::{
     schedule::PracticeSchedule,
 };
 use crate::{
-    failover::{requests::FailoverRequests, view::FederationView},
+    failover::{outages::MirrorState, requests::FailoverRequests, view::FederationView},
     metrics::{DrainMetrics, ReadinessMetrics},
 };
 
@@ -239,12 +239,23 @@ impl DrainCoordinator {
             is_removed: self.requests.failover.removed_datacenters().contains(dc),
             shortages,
             emergency: lost.map(|it| format!("{} is lost", it.name)),
+            is_interrupted: self.is_interrupted(view, dc),
             rules,
             harm: memory.objections.harm.clone(),
             stranded_lookup: memory.stranded_lookup.clone(),
             failed_check,
             catalog_index: view.catalog_version(dc),
         }
+    }
+
+    /// Returns whether another datacenter than the `drained` one has not recovered from what may be a pause.
+    fn is_interrupted(&self, view: &FederationView, drained: &Datacenter) -> bool {
+        let now = self.requests.failover.start.elapsed();
+        view.datacenters().iter().filter(|dc| dc.name != *drained).any(|dc| {
+            let is_back =
+                dc.health == DatacenterHealth::Healthy && dc.mirror == MirrorState::Current;
+            !is_back && view.pause_end(&dc.name, now).is_some()
+        })
     }
 
     /// Periodically checks the forecast and the objections for each drain in `memories`, and stores the
@@ -260,6 +271,7 @@ impl DrainCoordinator {
             for drain in followed.iter().filter_map(|dc| state.drains().get(dc)) {
                 let dc = &drain.datacenter;
                 let event = match self.requests.examine_drain(drain).await {
+                    Ok(_) if self.is_interrupted(&self.requests.failover.view(), dc) => continue,
                     Ok((report, objections)) => memories.lock().get_mut(dc).and_then(|memory| {
                         memory.objections.update(drain, objections);
                         in_place(|| memory.update(drain, &report))

@@ -12,7 +12,7 @@ use topology::{Datacenter, duration};
 
 use crate::failover::{
     candidate::Candidate,
-    ceiling::{TargetStatus, ceilings},
+    ceiling::{Evidence, TargetStatus, ceilings},
     decision::Decision,
     progress::{hold_down, needs_permission},
     size,
@@ -34,7 +34,11 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
     let status = &statuses[at];
     let stored = candidates[at].stored.as_ref()?;
     let present = ceilings(policy, &statuses)[at];
-    let text = if !status.reachable {
+    let lacks_evidence = status.evidence == Evidence::Awaited
+        || (status.evidence == Evidence::Missing && complete.is_empty());
+    let text = if lacks_evidence {
+        format!("lookups move back when the instances in {dc} are confirmed")
+    } else if !status.reachable {
         format!("lookups move back when {dc} is reachable")
     } else if complete.is_empty() {
         let Candidate { size, is_declared, .. } = candidates[at];

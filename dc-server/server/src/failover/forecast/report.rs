@@ -14,7 +14,7 @@ use super::{AvailableWeights, DatacenterForecast};
 
 /// Combines the forecasts of all datacenters into one report for each service. A service counts as overloaded
 /// if its busiest instance would get more than `overload` times the load of the busiest one now. `unknown`
-/// lists the datacenters that sent no forecast. The caller fills in `no_majority`, `silent` and
+/// lists the datacenters that sent no forecast. The caller fills in `no_mirror`, `no_majority`, `silent` and
 /// `disconnected`.
 pub fn report(
     lost: &[Datacenter],
@@ -55,6 +55,7 @@ pub fn report(
         overloaded: with(LookupOutcome::Overloaded),
         services,
         unknown,
+        no_mirror: Vec::new(),
         no_majority: Vec::new(),
         silent: Vec::new(),
         disconnected: Vec::new(),

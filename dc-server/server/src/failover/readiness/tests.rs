@@ -249,3 +249,24 @@ fn a_resolver_that_leads_nowhere_else_forbids_a_drain() {
     federation.federation.resolver("web", &json!({ "*": { "Datacenters": ["dc2"] } }));
     assert_eq!(federation.objections(), [ReadinessRule::Nowhere]);
 }
+
+#[test]
+fn unconfirmed_instances_never_justify_a_yes() {
+    let answer = |instances: [usize; 3], marked: &[usize]| {
+        let mut federation = Federation::new(instances);
+        for dc in marked {
+            federation.federation.mark(
+                *dc,
+                ("web", "a"),
+                2,
+                api::catalog::Unconfirmed::LeaseExpired,
+            );
+        }
+        federation.evaluate(|facts| verdict(&findings(facts)))
+    };
+    assert_eq!(answer([2, 2, 0], &[1]), Readiness::Unknown, "the receivers");
+    assert_eq!(answer([0, 2, 0], &[2]), Readiness::Unknown, "the last resort");
+    assert_eq!(answer([2, 2, 0], &[1, 2]), Readiness::Unknown, "both");
+    assert_eq!(answer([2, 2, 0], &[2]), Readiness::Yes, "the lookups have already moved");
+    assert_eq!(answer([2, 0, 0], &[1]), Readiness::Yes, "the service does not run in dc2");
+}

@@ -96,6 +96,7 @@ fn local_server(leader: Option<NodeName>) -> LocalServerInfo {
     let primary = Primary { epoch: 2, dc: "dc2".parse().unwrap() };
     let restored = vec!["service-resolver/web".into()];
     LocalServerInfo {
+        primary_disputed_by: Vec::new(),
         sites: BTreeMap::new(),
         voters: Default::default(),
         me: "a1".parse().unwrap(),

@@ -8,7 +8,7 @@ use std::{
 
 use api::{
     acl::Authorizer,
-    catalog::{CatalogLookup, LookupSubject, Presentation, Text, fold},
+    catalog::{CatalogLookup, LookupSubject, Presentation, Text, Trust, fold},
     rpc::RpcError,
 };
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
     InstancePortion, PlacedCheck, PlacedInstance, RecordSelector, ServiceTags, checks, has_meta,
-    instances, is_shown, names, shown_check,
+    instances, is_shown, names, prefer_confirmed, shown_check,
 };
 use crate::query::{CATALOG, json::catalog as json, visibility::Visibility};
 
@@ -34,6 +34,7 @@ pub struct ServedPart {
     /// The lookup of a service's health that returns them.
     pub lookup: CatalogLookup,
     pub portion: InstancePortion,
+    pub trust: Trust,
 }
 
 pub struct ServedCatalog {
@@ -113,6 +114,7 @@ impl ServedPart {
             let selector = RecordSelector::new(state, dc, &self.lookup, visibility)?;
             let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, self.portion);
             found = instances(state.catalog(), service, &selector, is_shown);
+            prefer_confirmed(&mut found, self.trust);
             selector.filter.check_work()?;
         }
         let presentation = Presentation {

@@ -94,7 +94,12 @@ fn a_terminating_gateway_stands_for_the_selected_healthy_instances() {
         assert!(ids(&ops, mesh("Node.Node == b")).is_empty());
         let names = read(&ops, &lookup(LookupSubject::Services, mesh("")), "node: service:");
         assert_eq!(names, json!({ "db": [] }));
-        let counted = count(&state_after(&ops[1..]), &"dc1".parse().unwrap(), &health(mesh("")));
+        let counted = count(
+            &state_after(&ops[1..]),
+            &"dc1".parse().unwrap(),
+            &health(mesh("")),
+            api::catalog::Trust::Local,
+        );
         assert_eq!(counted.map(|it| (it.total, it.available)), Ok((1, 0)));
     }
 }

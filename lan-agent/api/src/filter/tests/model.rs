@@ -36,6 +36,7 @@ fn node() -> impl Strategy<Value = CatalogNode> {
         address,
         tagged_addresses,
         meta,
+        unconfirmed: None,
     })
 }
 

@@ -187,6 +187,7 @@ fn answer_encoding_is_stable() {
         filtered: false,
         lock_fence: None,
         body_digest: None,
+        unconfirmed: false,
     };
     let found = Answer { outcome: AnswerOutcome::Found, meta, body: Bytes::from_static(b"[]") };
     expect![[r#"
@@ -598,6 +599,7 @@ proptest! {
             filtered: !mirrored,
             lock_fence: known_leader.map(|_| index),
 body_digest: None,
+            unconfirmed: false,
         };
         let answer = Answer { outcome: AnswerOutcome::Absent, meta, body: body.into() };
         prop_assert_eq!(decode_reply(encode_reply(&Ok(answer.clone()))), Ok(answer));

@@ -5,6 +5,8 @@
 //! at the end:   repair ─▶ checks
 //! ```
 
+mod recovery;
+
 use std::time::Duration;
 
 use api::rpc::{
@@ -14,9 +16,9 @@ use api::rpc::{
 use serde_json::Value;
 
 use super::{
-    federation::{Federation, service_name},
+    federation::{Backup, Federation, service_name},
     story::{Policy, Selection, Story},
-    truth::{Condition, Instances, Network, PHASES, Routing, Truth},
+    truth::{Condition, Instance, Instances, Network, PHASES, Routing, Truth},
     verdict::{Property, Totals, Verdict, Violation},
 };
 use crate::{
@@ -44,11 +46,27 @@ pub(super) enum Incident {
     Loss(usize),
     /// The datacenter is drained, and then switched off.
     Drain(usize),
+    /// After a power loss, the servers start long before the other machines.
+    ColdStart(usize),
+    /// The source of all instances dies with them, but the servers keep running.
+    DeadSource(usize),
+    /// The backup from the morning is restored, while everything runs.
+    Restore(usize),
+    /// A datacenter with one server loses its machines and its disk. The backup is restored before the machines are back.
+    Rebuild(usize),
+    /// The leader of dc1 loses its routes to the other datacenters, and all instances in dc2 fail meanwhile.
+    LeaderWithoutWan,
+    /// The lines of a datacenter pause for a moment.
+    Pause(usize),
 }
 
 struct Day {
     federation: Federation,
     services: Vec<Truth>,
+    /// Of each datacenter, from the morning.
+    backups: Vec<Backup>,
+    /// The datacenter whose catalog is that of its backup.
+    restored: Option<usize>,
     verdict: Verdict,
 }
 
@@ -56,7 +74,13 @@ struct Day {
 pub(super) fn run(seed: u64, stories: &[Story], incidents: &[Option<Incident>]) -> Verdict {
     let federation = Federation::start(seed, stories.len());
     let services = stories.iter().cloned().map(Truth::new).collect();
-    let mut day = Day { federation, services, verdict: Verdict::default() };
+    let mut day = Day {
+        federation,
+        services,
+        backups: Vec::new(),
+        restored: None,
+        verdict: Verdict::default(),
+    };
     day.begin();
     for (period, incident) in incidents.iter().enumerate() {
         day.take_steps(period);
@@ -78,9 +102,10 @@ impl Day {
         };
         self.federation.ask_all(0, self.services.iter().enumerate().map(write).collect());
         self.federation.register(self.services.iter().map(|truth| Some(&truth.instances)));
-        self.federation.cluster.run(SETTLING_TIME);
+        self.federation.run(SETTLING_TIME);
         self.observe();
-        self.federation.cluster.run(SETTLING_TIME);
+        self.federation.run(SETTLING_TIME);
+        self.backups = (0..DATACENTERS).map(|dc| self.federation.back_up(dc)).collect();
     }
 
     /// Ordinary work must also be quiet while it is under way.
@@ -89,7 +114,7 @@ impl Day {
         let phases: Vec<Vec<Instances>> = self.services.iter_mut().map(take).collect();
         for phase in 0..PHASES {
             self.federation.register(phases.iter().map(|of_service| of_service.get(phase)));
-            self.federation.cluster.run(PHASE_TIME);
+            self.federation.run(PHASE_TIME);
 
             let is_working = |service: &usize| {
                 let truth = &self.services[*service];
@@ -101,7 +126,7 @@ impl Day {
                 self.check_quiet(*service, &routing);
             }
         }
-        self.federation.cluster.run(TIMERS_TIME);
+        self.federation.run(TIMERS_TIME);
     }
 
     /// Checks a state in which all timers have run out, and returns where the lookups of each service go.
@@ -183,9 +208,9 @@ impl Day {
             Incident::RollingRestart => {
                 for server in Federation::servers(0) {
                     self.federation.cluster.crash(*server);
-                    self.federation.cluster.run(PHASE_TIME);
+                    self.federation.run(PHASE_TIME);
                     self.federation.cluster.start(*server);
-                    self.federation.cluster.run(SETTLING_TIME);
+                    self.federation.run(SETTLING_TIME);
                     self.check_unchanged(before, &[0, 1, 2]);
                 }
                 return;
@@ -193,26 +218,32 @@ impl Day {
             Incident::Restart(dc) => {
                 self.federation.set_network(Network::Off(dc));
                 self.federation.set_network(Network::Intact);
-                self.federation.cluster.run(TIMERS_TIME);
+                self.federation.run(TIMERS_TIME);
                 self.check_unchanged(before, &[dc]);
             }
             Incident::Isolation(dc) => {
                 self.federation.set_network(Network::Isolated(dc));
-                self.federation.cluster.run(SETTLING_TIME);
+                self.federation.run(SETTLING_TIME);
                 self.observe();
             }
             Incident::Loss(dc) => self.check_loss(dc),
             Incident::Drain(dc) => self.check_drain(dc),
+            Incident::ColdStart(dc) => self.check_cold_start(dc),
+            Incident::DeadSource(dc) => self.check_dead_source(dc),
+            Incident::Restore(dc) => self.check_restore(dc),
+            Incident::Rebuild(dc) => self.check_rebuild(dc),
+            Incident::LeaderWithoutWan => self.check_leader_without_wan(),
+            Incident::Pause(dc) => return self.check_pause(dc),
         }
 
         // The other datacenters have seen a failure, so their operators permit the manual returns.
         self.federation.set_network(Network::Intact);
-        self.federation.cluster.run(SETTLING_TIME);
+        self.federation.run(SETTLING_TIME);
         if let Incident::Drain(dc) = incident {
             self.change_drain(dc, DrainChange::Return { over: Some(Duration::ZERO) });
         }
         self.permit_returns(|truth| truth.is_ordinary);
-        self.federation.cluster.run(TIMERS_TIME);
+        self.federation.run(TIMERS_TIME);
     }
 
     fn check_unchanged(&mut self, before: &[Routing], callers: &[usize]) {
@@ -233,7 +264,7 @@ impl Day {
         let forecast = self.federation.explain(by, Some(dc));
         let network = Network::Off(dc);
         self.federation.set_network(network);
-        self.federation.cluster.run(SETTLING_TIME);
+        self.federation.run(SETTLING_TIME);
 
         for (service, routing) in self.observe().iter().enumerate() {
             let findings = readiness[0]["Findings"].as_array().unwrap();
@@ -267,7 +298,7 @@ impl Day {
             dc,
             DrainChange::Start(DrainOptions { expires, overrides, ..Default::default() }),
         );
-        self.federation.cluster.run(TIMERS_TIME);
+        self.federation.run(TIMERS_TIME);
 
         let status = self.federation.ask((dc + 1) % DATACENTERS, Operation::DrainStatus);
         let status = status.as_array().unwrap().iter().find(|it| it["Share"] == 100).unwrap();
@@ -285,9 +316,9 @@ impl Day {
     fn check_repair(&mut self) {
         self.services.iter_mut().for_each(Truth::repair);
         self.federation.register(self.services.iter().map(|truth| Some(&truth.instances)));
-        self.federation.cluster.run(PHASE_TIME);
+        self.federation.run(PHASE_TIME);
         self.permit_returns(|_| true);
-        self.federation.cluster.run(2 * TIMERS_TIME);
+        self.federation.run(2 * TIMERS_TIME);
 
         for (service, routing) in self.observe().iter().enumerate() {
             let truth = &self.services[service];
@@ -330,7 +361,7 @@ impl Day {
     }
 
     /// Follows the weights in real answers. Checks that callers get only instances that work, and at least one if they
-    /// can reach any. `instances` has the true instances of each of the `services`.
+    /// can reach any. Without any, they must get the last known instances, which may still run. `instances` has the true instances of each of the `services`.
     fn routings(&mut self, services: &[usize], instances: &[Instances]) -> Vec<Routing> {
         let network = self.federation.network;
         let lookups = self.lookups(services.iter().copied());
@@ -351,7 +382,14 @@ impl Day {
 
                 let is_possible = instances[at].keys().any(|number| usable(number).is_some());
                 let working: f64 = routings[at][caller].iter().sum();
-                if (is_possible || !answer.is_empty()) && working < 1.0 - 1e-6 {
+                let may_run = |it: &Instance| {
+                    it.is_wanted
+                        && it.condition == Condition::Healthy
+                        && self.restored != Some(it.dc)
+                };
+                let has_no_last_resort = answer.is_empty() && instances[at].values().any(may_run);
+                let must_work = is_possible || (network == Network::Intact && !answer.is_empty());
+                if has_no_last_resort || (must_work && working < 1.0 - 1e-6) {
                     let text = format!(
                         "{working:.2} of the requests of dc{} reach an instance",
                         caller + 1
@@ -391,6 +429,14 @@ impl std::fmt::Display for Incident {
             Self::Isolation(dc) => write!(f, "dc{} is isolated for a while", dc + 1),
             Self::Loss(dc) => write!(f, "dc{} is switched off for a while", dc + 1),
             Self::Drain(dc) => write!(f, "dc{} is drained, and switched off for a while", dc + 1),
+            Self::ColdStart(dc) => {
+                write!(f, "dc{} loses power, and its servers start first", dc + 1)
+            }
+            Self::DeadSource(dc) => write!(f, "the source in dc{} dies with its instances", dc + 1),
+            Self::Restore(dc) => write!(f, "the backup of dc{} is restored", dc + 1),
+            Self::Rebuild(dc) => write!(f, "dc{} is rebuilt from its backup", dc + 1),
+            Self::LeaderWithoutWan => write!(f, "dc2 fails while the leader of dc1 has no WAN"),
+            Self::Pause(dc) => write!(f, "the lines of dc{} pause", dc + 1),
         }
     }
 }

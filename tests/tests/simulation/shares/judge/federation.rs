@@ -1,16 +1,21 @@
 //! The real servers and agents of the judge, and what schedulers, operators and callers do with them.
 //!
-//! dc1 has three servers and a client agent. dc2 and dc3 have one server each.
+//! dc1 has three servers and a client agent. dc2 and dc3 have one server each. In each datacenter, one source registers all
+//! instances, and holds a lease on them.
 
 use std::{sync::Arc, time::Duration};
 
 use api::{
     catalog::{
         CatalogService, CheckStatus, Deregistration, DeregistrationTarget, HealthCheck,
-        Registration, Weights,
+        LEASE_META_KEY, Registration, Weights,
     },
-    rpc::{Consistency, FailoverExplain, Operation, RecordWrite, RpcRequest, operation},
+    rpc::{
+        Consistency, FailoverExplain, Operation, RecordWrite, RpcRequest, operation,
+        snapshot::SnapshotRequest,
+    },
 };
+use bytes::Bytes;
 use futures::{StreamExt, stream};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use serde_json::Value;
@@ -24,6 +29,7 @@ use super::{
 use crate::{
     failover::datacenter_name,
     shares::{DATACENTERS, SETTLING_TIME, callers::Callers},
+    snapshots,
 };
 
 /// The servers of each datacenter.
@@ -37,6 +43,15 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of requests that the applications of a datacenter send at the same time.
 const PARALLEL_REQUESTS: usize = 32;
 
+const LEASE: &str = "scheduler";
+const RENEW_INTERVAL: Duration = Duration::from_secs(4);
+
+/// A snapshot of a datacenter, and the instances of each service at that time.
+pub(super) struct Backup {
+    snapshot: Bytes,
+    registered: Vec<Instances>,
+}
+
 /// An instance in an answer, with its weight there.
 pub(super) struct Answered {
     pub(super) number: usize,
@@ -49,6 +64,8 @@ pub(super) struct Federation {
     callers: Vec<Callers>,
     /// What the catalogs have of each service.
     registered: Vec<Instances>,
+    /// When the sources have last renewed their leases.
+    renewed: Duration,
     rng: SmallRng,
 }
 
@@ -70,7 +87,69 @@ impl Federation {
 
         let callers = APPLICATIONS.map(|node| Callers::start(&mut cluster, node, 1)).to_vec();
         let registered = vec![Instances::new(); services];
-        Self { cluster, network: Network::Intact, callers, registered, rng }
+        Self {
+            cluster,
+            network: Network::Intact,
+            callers,
+            registered,
+            renewed: Duration::ZERO,
+            rng,
+        }
+    }
+
+    /// Lets time pass, while the sources that run renew their leases.
+    pub(super) fn run(&mut self, time: Duration) {
+        let end = self.cluster.now() + time;
+        while self.cluster.now() < end {
+            if self.cluster.now() >= self.renewed + RENEW_INTERVAL {
+                self.renew_leases();
+            }
+            let until = end.min(self.renewed + RENEW_INTERVAL);
+            self.cluster.run(until.saturating_sub(self.cluster.now()));
+        }
+    }
+
+    pub(super) fn renew_leases(&mut self) {
+        self.renewed = self.cluster.now();
+        for dc in (0..DATACENTERS).filter(|dc| self.network.reaches(*dc, *dc)) {
+            let Some(client) = self.cluster.client(APPLICATIONS[dc]) else { continue };
+            let id = Uuid::from_u128(self.rng.random());
+            self.cluster.spawn(APPLICATIONS[dc], async move {
+                let renewal = Operation::LeaseRenew { name: LEASE.into() };
+                // A source only notices a failure, and renews again later.
+                client.call(rpc_request(id, RENEW_INTERVAL, renewal)).await.is_ok()
+            });
+        }
+    }
+
+    pub(super) fn back_up(&mut self, dc: usize) -> Backup {
+        let snapshot =
+            snapshots::save(|operation| self.cluster.request(APPLICATIONS[dc], operation).unwrap());
+        Backup { snapshot, registered: self.registered.clone() }
+    }
+
+    /// Restores a backup. The source corrects the catalog with its next [`Self::register`].
+    pub(super) fn restore(&mut self, dc: usize, backup: &Backup) {
+        let id = Uuid::from_u128(self.rng.random());
+        let upload = SnapshotRequest::Upload { id, part: 0, data: backup.snapshot.clone().into() };
+        for request in [upload, SnapshotRequest::Restore { id, parts: 1, global: false }] {
+            self.cluster.request(APPLICATIONS[dc], Operation::Snapshot(request)).unwrap();
+        }
+        for (registered, saved) in self.registered.iter_mut().zip(&backup.registered) {
+            registered.retain(|_, instance| instance.dc != dc);
+            registered.extend(saved.iter().filter(|(_, instance)| instance.dc == dc));
+        }
+    }
+
+    /// Cuts only the leader of dc1 off from the other datacenters, until the next [`Self::set_network`].
+    pub(super) fn cut_leader_off(&mut self) {
+        let leads = |server: &&usize| {
+            self.cluster.with_raft(**server, |raft| raft.is_leader()) == Some(true)
+        };
+        let leader = self.cluster.host(*SERVERS[0].iter().find(leads).unwrap());
+        let remote =
+            Vec::from_iter(SERVERS[1..].concat().into_iter().map(|it| self.cluster.host(it)));
+        self.cluster.network.links().cut(&[leader], &remote);
     }
 
     /// Makes the catalogs equal to these instances of each service. `None` leaves a service as it is.
@@ -92,6 +171,7 @@ impl Federation {
         for (dc, operations) in writes.into_iter().enumerate() {
             self.ask_all(dc, operations);
         }
+        self.renew_leases();
     }
 
     pub(super) fn ask(&mut self, dc: usize, operation: Operation) -> Value {
@@ -176,14 +256,18 @@ impl Federation {
     /// Restores the network, and then isolates a datacenter or switches its servers off.
     pub(super) fn set_network(&mut self, network: Network) {
         self.cluster.network.links().heal_all();
-        if let Network::Off(dc) = self.network {
+        if let Network::Off(dc) = std::mem::replace(&mut self.network, network) {
             SERVERS[dc].iter().for_each(|server| self.cluster.start(*server));
-            self.cluster.run(SETTLING_TIME);
+            let is_loaded = |cluster: &SimulatedCluster| cluster.client(APPLICATIONS[dc]).is_some();
+            self.cluster.run_until(SETTLING_TIME, "the servers start", is_loaded);
             self.callers[dc] = Callers::start(&mut self.cluster, APPLICATIONS[dc], 1);
+            if network == Network::Intact {
+                self.run(SETTLING_TIME);
+            }
         }
 
         match network {
-            Network::Intact => {}
+            Network::Intact | Network::Starting(_) | Network::SourceOff(_) => {}
             Network::Off(dc) => SERVERS[dc].iter().for_each(|server| self.cluster.crash(*server)),
             Network::Isolated(dc) => {
                 let hosts = |is_inside: bool| {
@@ -196,7 +280,6 @@ impl Federation {
                 self.cluster.network.links().cut(&hosts(true), &hosts(false));
             }
         }
-        self.network = network;
     }
 
     fn get(
@@ -229,6 +312,7 @@ fn registration(service: usize, number: usize, instance: &Instance) -> Registrat
     let name = service_name(service);
     let mut registration = Registration::default();
     registration.node.name = node_name(service, number).into();
+    registration.node.meta = [(LEASE_META_KEY.into(), LEASE.into())].into();
     registration.node.address =
         format!("10.{}.{service}.{}", 100 + instance.dc, number % 256).into();
     registration.service = Some(CatalogService {

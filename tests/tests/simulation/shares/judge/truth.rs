@@ -44,7 +44,12 @@ pub(super) type Instances = BTreeMap<usize, Instance>;
 pub(super) enum Network {
     Intact,
     Isolated(usize),
+    /// Its servers are off. Its instances may be off too, which no other datacenter can tell.
     Off(usize),
+    /// Its servers have just started, but no other machine has.
+    Starting(usize),
+    /// Its servers and callers run, but neither its instances nor the source that has registered them.
+    SourceOff(usize),
 }
 
 /// The effect of a routing.
@@ -74,14 +79,15 @@ pub(super) struct Truth {
 
 impl Network {
     pub(super) fn has_callers(self, dc: usize) -> bool {
-        self != Self::Off(dc)
+        self != Self::Off(dc) && self != Self::Starting(dc)
     }
 
     pub(super) fn reaches(self, caller: usize, dc: usize) -> bool {
         match self {
             Self::Intact => true,
             Self::Isolated(apart) => (caller == apart) == (dc == apart),
-            Self::Off(off) => caller != off && dc != off,
+            Self::Off(off) | Self::Starting(off) => caller != off && dc != off,
+            Self::SourceOff(off) => dc != off,
         }
     }
 }

@@ -1,0 +1,76 @@
+//! Marks the nodes that their source has not confirmed ([`Unconfirmed`]).
+//!
+//! The mark is a part of the node's record, so snapshots and mirrors have it, and its change wakes the watchers of the
+//! node's services. An agent removes the mark by registering its node, which it does when the record differs from its own.
+
+use api::catalog::{CatalogNode, Text, Unconfirmed};
+
+use super::{Catalog, CatalogHost, SERF_HEALTH, fold, part::CatalogChanges};
+use crate::ChangeSet;
+
+impl Catalog {
+    /// Sets or removes the marks of the nodes that exist.
+    pub fn mark_nodes(
+        &mut self,
+        index: u64,
+        marks: &[(Text, Option<Unconfirmed>)],
+        touched: &mut ChangeSet,
+    ) {
+        let mut changes = CatalogChanges::at(index);
+        for (name, unconfirmed) in marks {
+            let record = self.host(name).map(|host| host.node.clone());
+            if let Some(record) = record.filter(|it| it.value.unconfirmed != *unconfirmed) {
+                let node = CatalogNode { unconfirmed: *unconfirmed, ..record.value.clone() };
+                self.put_node(&mut changes, node, record.create_index);
+            }
+        }
+        self.commit_changes(changes, touched);
+    }
+
+    /// Corrects a restored catalog by the `replaced` one. A backup only knows what ran when it was taken, so its nodes are
+    /// unconfirmed. Nodes whose agents run now keep what these agents have registered.
+    pub(crate) fn keep_current_evidence(
+        &mut self,
+        index: u64,
+        replaced: &Self,
+        touched: &mut ChangeSet,
+    ) {
+        let mark = |host: &CatalogHost| {
+            let node = &host.node.value;
+            let reason = match node.lease() {
+                Some(_) => Unconfirmed::LeaseExpired,
+                None => host.check(SERF_HEALTH).map(|_| Unconfirmed::AgentMissing)?,
+            };
+            Some((node.name.clone(), Some(reason)))
+        };
+        let marks = Vec::from_iter(self.hosts().filter_map(mark));
+        self.mark_nodes(index, &marks, touched);
+
+        let mut changes = CatalogChanges::at(index);
+        for (key, host) in replaced.hosts.iter().filter(|(_, host)| host.has_synced_agent()) {
+            let former_name = self.ids.get(&fold(&host.node.value.id)).cloned();
+            for outdated in former_name.iter().chain([key]) {
+                self.remove_node(&mut changes, outdated);
+            }
+            self.put_node(&mut changes, host.node.value.clone(), index);
+            for instance in host.instances() {
+                self.put_service(&mut changes, key, instance.record.value.clone());
+            }
+            for check in host.checks() {
+                self.put_check(&mut changes, key, check.value.clone());
+            }
+        }
+        self.commit_changes(changes, touched);
+    }
+}
+
+impl CatalogHost {
+    /// The leader registers a new member without tagged addresses. Its agent adds them with its first sync.
+    fn has_synced_agent(&self) -> bool {
+        let node = &self.node.value;
+        self.is_alive()
+            && node.unconfirmed.is_none()
+            && node.lease().is_none()
+            && !node.tagged_addresses.is_empty()
+    }
+}

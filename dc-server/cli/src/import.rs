@@ -10,6 +10,7 @@
 //! and is reported: see [`decision`].
 
 mod authors;
+mod catalog_only;
 mod cluster;
 mod decision;
 mod follow;
@@ -54,6 +55,10 @@ pub(super) const COMMAND: CliCommand = CliCommand {
            $ % import -from=https://10.0.0.1:8501 -dry-run\n\n\
            Copy all changes until Ctrl-C, which copies the last ones before it exits:\n\n    \
            $ % import -from=https://10.0.0.1:8501 -follow\n\n\
+           Keep a copy of the catalog of a Consul datacenter that stays in use. The token of Consul\n\
+           only needs to read nodes and services. If the command stops, the copied instances\n\
+           become unconfirmed:\n\n    \
+           $ % import -from=https://10.0.0.1:8501 -follow -catalog-only\n\n\
            Compare both clusters:\n\n    \
            $ % import -from=https://10.0.0.1:8501 -verify\n\n\
            The exit code is 0 if a full comparison finds no difference, otherwise 2. Records that\n\
@@ -68,6 +73,7 @@ pub(super) const COMMAND: CliCommand = CliCommand {
         "from-client-key=path" => "Key of this client certificate.",
         "from-tls-server-name=name" => "Expected name in the certificate of Consul.",
         "follow" => "Continue to copy changes until interrupted.",
+        "catalog-only" => "Copy only nodes, services and checks, and hold a lease on them. Needs -follow, -dry-run or -verify.",
         "dry-run" => "Only list what would change.",
         "verify" => "Only compare both clusters: counts, checksums and differences.",
         "overwrite" => "Also replace records that were changed in Causeway. Those that exist only there stay. Also permits another Consul cluster as the source.",
@@ -94,11 +100,26 @@ const INCOMPLETE: u8 = 2;
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     call.required_flag("from")?;
     let modes = ["follow", "dry-run", "verify"].into_iter().filter(|mode| call.args.is_set(mode));
-    ensure!(modes.count() <= 1, usage_error("Use only one of -follow, -dry-run and -verify"));
+    let modes = modes.count();
+    ensure!(modes <= 1, usage_error("Use only one of -follow, -dry-run and -verify"));
+    let is_catalog_only = call.args.is_set("catalog-only");
+    ensure!(
+        modes == 1 || !is_catalog_only,
+        usage_error(
+            "-catalog-only needs -follow: the copy is only confirmed while the command runs"
+        )
+    );
+
     let (runtime, mut consul) = consul(call)?;
     let mut causeway = Cluster::new("Causeway", call.client()?.into_parts().1);
     let datacenter = call.args.text("datacenter");
-    let preflight = runtime.block_on(preflight::check(&mut consul, &mut causeway, datacenter))?;
+    let preflight = if is_catalog_only {
+        consul.lease = Some(catalog_only::LEASE);
+        runtime.block_on(preflight::check_catalog(&mut consul, &mut causeway, datacenter))?
+    } else {
+        runtime.block_on(preflight::check(&mut consul, &mut causeway, datacenter))?
+    };
+
     let mode = if call.args.is_set("verify") || call.args.is_set("dry-run") {
         TransferMode::DryRun
     } else {
@@ -113,6 +134,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut transfer = Transfer { consul, causeway, preflight, conflicts, mode, locks };
     runtime.block_on(transfer.begin())?;
     let result = if call.args.is_set("follow") {
+        if is_catalog_only {
+            return runtime.block_on(catalog_only::run(call, &mut transfer));
+        }
         runtime.block_on(follow::run(call, &mut transfer))?
     } else {
         runtime.block_on(transfer.copy_all())?

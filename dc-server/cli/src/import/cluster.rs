@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::{Context, anyhow};
 use api::{
+    catalog::LEASE_META_KEY,
     config_entry::{
         INGRESS_GATEWAY, MESH, PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER, SERVICE_ROUTER,
         SERVICE_SPLITTER, TERMINATING_GATEWAY,
@@ -53,6 +54,8 @@ pub(super) struct Cluster {
     /// Records that lists do not contain completely, as they were listed and completely.
     details: BTreeMap<(RecordKind, String), (Value, Value)>,
     pub(super) keys: KeyTree,
+    /// The lease that is added to the nodes which are read.
+    pub(super) lease: Option<&'static str>,
 }
 
 #[derive(Debug, Default)]
@@ -116,7 +119,12 @@ impl Cluster {
     pub(super) fn new(name: &'static str, first: AgentConnection) -> Self {
         let mut connections: Vec<_> = (1..CONNECTIONS).map(|_| first.another()).collect();
         connections.push(first);
-        Self { name, connections, details: BTreeMap::new(), keys: KeyTree::default() }
+        Self { name, connections, details: BTreeMap::new(), keys: KeyTree::default(), lease: None }
+    }
+
+    /// Drops the connections, on which a request may have been abandoned.
+    pub(super) fn reconnect(&mut self) {
+        self.connections = self.connections.iter().map(AgentConnection::another).collect();
     }
 
     /// Makes the next reads complete ones.
@@ -262,7 +270,15 @@ impl Cluster {
     /// Lists the nodes with their services and checks, as operations that write them.
     async fn catalog(&mut self, inventory: &mut Inventory) -> anyhow::Result<Vec<Value>> {
         let checks = self.items("/v1/health/state/any?no-failover").await?;
-        let nodes = self.items("/v1/catalog/nodes").await?;
+        let mut nodes = self.items("/v1/catalog/nodes").await?;
+        if let Some(lease) = self.lease {
+            for node in nodes.iter_mut().filter(|node| node.is_object()) {
+                if !node["Meta"].is_object() {
+                    node["Meta"] = json!({});
+                }
+                node["Meta"][LEASE_META_KEY] = lease.into();
+            }
+        }
         let names: BTreeSet<&str> = nodes.iter().map(|node| text(node, "Node")).collect();
         let paths = names.iter().map(|name| format!("/v1/catalog/node/{name}")).collect();
         let mut operations: Vec<Value> =

@@ -104,7 +104,7 @@ pub(super) async fn run(
     Ok(last)
 }
 
-async fn unless_interrupted<T>(
+pub(super) async fn unless_interrupted<T>(
     copy: impl Future<Output = anyhow::Result<T>>,
     interrupt: &mut Interrupt,
 ) -> anyhow::Result<T> {
@@ -123,8 +123,7 @@ async fn follow(
     interrupt: &mut Interrupt,
 ) -> anyhow::Result<()> {
     let mut watches: FuturesUnordered<_> = watches.into_iter().map(Watch::changed).collect();
-    let records = first.kinds.iter().flat_map(|(kind, it)| report::problems(*kind, it)).collect();
-    let mut messages = Messages { records, problem: None };
+    let mut messages = Messages::after(first);
     // A record may depend on one that was written after it, so each change repeats the kinds that have failed.
     let failures = first.kinds.iter().filter(|(_, report)| !report.failed.is_empty());
     let mut failed: BTreeSet<RecordKind> = failures.map(|(kind, _)| *kind).collect();
@@ -201,7 +200,7 @@ async fn finish<T>(
 }
 
 /// What was printed while changes are copied.
-struct Messages {
+pub(super) struct Messages {
     /// Records that differ; each is printed once.
     records: BTreeSet<String>,
     /// Why a cluster cannot be reached at the moment.
@@ -209,7 +208,17 @@ struct Messages {
 }
 
 impl Messages {
-    fn problem(&mut self, call: &mut Invocation<'_>, error: &anyhow::Error) -> anyhow::Result<()> {
+    /// `first` is the result that was printed as a summary.
+    pub(super) fn after(first: &TransferResult) -> Self {
+        let records = first.kinds.iter().flat_map(|(kind, it)| report::problems(*kind, it));
+        Self { records: records.collect(), problem: None }
+    }
+
+    pub(super) fn problem(
+        &mut self,
+        call: &mut Invocation<'_>,
+        error: &anyhow::Error,
+    ) -> anyhow::Result<()> {
         // The same problem has a different message in each request.
         if self.problem.is_none() {
             let text = format!("{error:#}");
@@ -219,7 +228,7 @@ impl Messages {
         Ok(())
     }
 
-    fn copied(
+    pub(super) fn copied(
         &mut self,
         call: &mut Invocation<'_>,
         kind: RecordKind,

@@ -14,6 +14,16 @@ use super::{
 };
 use crate::response::{list, text};
 
+/// The servers of a datacenter, as every token that may read the catalog sees them.
+const SERVERS_IN_CATALOG: &str = "/v1/catalog/service/consul?consistent";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ImportScope {
+    Everything,
+    /// Nodes, services and checks. That only needs the permission to read them.
+    Catalog,
+}
+
 /// What an import depends on.
 #[derive(Debug)]
 pub(super) struct Preflight {
@@ -21,6 +31,7 @@ pub(super) struct Preflight {
     /// The node IDs of Consul's servers.
     pub(super) source: Vec<String>,
     pub(super) is_primary: bool,
+    pub(super) scope: ImportScope,
     pub(super) kinds: Vec<RecordKind>,
     /// What operators must know, although it is no difference.
     pub(super) notes: Vec<String>,
@@ -39,12 +50,7 @@ pub(super) async fn check(
         "Consul has ACLs, but Causeway does not: set acl.enabled in its configuration, and run 'acl bootstrap'"
     );
     let (from, _) = datacenters(consul).await?;
-    let (own, primary) = datacenters(causeway).await?;
-    let to = datacenter.map_or(own, str::to_owned);
-    ensure!(
-        from == to,
-        "the agent of Consul belongs to datacenter {from}, that of Causeway to {to}: use agents of the same datacenter"
-    );
+    let (to, primary) = check_datacenter(causeway, &from, datacenter).await?;
     let source = servers(consul, "ID").await?;
     let is_primary = primary.is_empty() || primary == to;
     let mut notes = Vec::new();
@@ -59,18 +65,95 @@ pub(super) async fn check(
         );
     }
     let kinds = RecordKind::ALL.into_iter().filter(|kind| consul_acls || !kind.is_acl());
-    Ok(Preflight { datacenter: to, source, is_primary, kinds: kinds.collect(), notes })
+    Ok(Preflight {
+        datacenter: to,
+        source,
+        is_primary,
+        scope: ImportScope::Everything,
+        kinds: kinds.collect(),
+        notes,
+    })
+}
+
+/// Like [`check`], for [`ImportScope::Catalog`].
+pub(super) async fn check_catalog(
+    consul: &mut Cluster,
+    causeway: &mut Cluster,
+    datacenter: Option<&str>,
+) -> anyhow::Result<Preflight> {
+    let causeway_acls = has_acls(causeway, "-token").await?;
+    let servers = servers_in_catalog(consul).await?;
+    let (to, _) = check_datacenter(causeway, text(&servers[0], "Datacenter"), datacenter).await?;
+
+    let mut notes = Vec::new();
+    if consul.get("/v1/acl/token/self").await?.status != StatusCode::UNAUTHORIZED {
+        notes.push(
+            "Only the nodes and services that the token of Consul may read are copied.".to_owned(),
+        );
+        if !causeway_acls {
+            notes.push(
+                "Causeway has no ACLs, so everyone who can reach it can read the copy.".to_owned(),
+            );
+        }
+    }
+    Ok(Preflight {
+        datacenter: to,
+        source: servers.iter().map(|server| text(server, "ID").to_owned()).collect(),
+        is_primary: false,
+        scope: ImportScope::Catalog,
+        kinds: vec![RecordKind::Catalog],
+        notes,
+    })
+}
+
+/// Fails unless the import goes to the datacenter `from`. Returns that datacenter, and the primary one.
+async fn check_datacenter(
+    causeway: &mut Cluster,
+    from: &str,
+    datacenter: Option<&str>,
+) -> anyhow::Result<(String, String)> {
+    let (own, primary) = datacenters(causeway).await?;
+    let to = datacenter.map_or(own, str::to_owned);
+    ensure!(
+        from == to,
+        "the agent of Consul belongs to datacenter {from}, that of Causeway to {to}: use agents of the same datacenter"
+    );
+    Ok((to, primary))
+}
+
+/// Returns at least one server.
+async fn servers_in_catalog(consul: &mut Cluster) -> anyhow::Result<Vec<Value>> {
+    let servers = consul.items(SERVERS_IN_CATALOG).await?;
+    ensure!(
+        !servers.is_empty(),
+        "Consul lists none of its servers: set -from-token to a token that may read all nodes and services"
+    );
+    Ok(servers)
 }
 
 /// Fails if Consul is another cluster than before, or if the token has lost its permissions: missing records do not mean
 /// that somebody has deleted them then.
-pub(super) async fn check_source(consul: &mut Cluster, source: &[String]) -> anyhow::Result<()> {
-    has_acls(consul, "-from-token").await?;
-    let servers = servers(consul, "ID").await?;
+pub(super) async fn check_source(
+    consul: &mut Cluster,
+    preflight: &mut Preflight,
+) -> anyhow::Result<()> {
+    let servers = match preflight.scope {
+        ImportScope::Everything => {
+            has_acls(consul, "-from-token").await?;
+            servers(consul, "ID").await?
+        }
+        ImportScope::Catalog => servers_in_catalog(consul)
+            .await?
+            .iter()
+            .map(|server| text(server, "ID").to_owned())
+            .collect(),
+    };
     ensure!(
-        servers.iter().any(|server| source.contains(server)),
+        servers.iter().any(|server| preflight.source.contains(server)),
         "Consul has lost its state, or is another cluster: nothing is deleted in Causeway"
     );
+    // During a long import, all servers may be replaced one by one.
+    preflight.source = servers;
     Ok(())
 }
 
@@ -113,8 +196,8 @@ async fn servers(cluster: &mut Cluster, field: &str) -> anyhow::Result<Vec<Strin
 }
 
 impl Preflight {
-    /// Returns the nodes that are not copied, in lower case: Consul's servers, and those that agents of Causeway
-    /// maintain.
+    /// Returns the nodes that are not copied, in lower case: those that agents of Causeway maintain, and Consul's servers
+    /// unless they stay in use.
     pub(super) async fn own_nodes(
         &self,
         consul: &mut Cluster,
@@ -126,8 +209,11 @@ impl Preflight {
             .iter()
             .filter(|it| it["Status"] == ALIVE && text(&it["Tags"], "dc") == self.datacenter)
             .map(|member| text(member, "Name").to_owned());
-        let servers = [servers(consul, "Node").await?, servers(causeway, "Node").await?].concat();
-        Ok(members.chain(servers).map(|name| name.to_lowercase()).collect())
+        let mut own = servers(causeway, "Node").await?;
+        if self.scope == ImportScope::Everything {
+            own.extend(servers(consul, "Node").await?);
+        }
+        Ok(members.chain(own).map(|name| name.to_lowercase()).collect())
     }
 }
 

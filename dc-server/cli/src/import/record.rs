@@ -184,6 +184,11 @@ impl Record {
         self.json()["Service"]["Service"]["Service"].as_str().is_some_and(|it| it != CONSUL_SERVICE)
     }
 
+    /// Returns whether this is the service of the servers.
+    pub(super) fn is_of_servers(&self) -> bool {
+        self.json()["Service"]["Service"]["Service"] == CONSUL_SERVICE
+    }
+
     /// Returns whether the primary datacenter writes the record for all others.
     pub(super) fn is_global(&self, kind: RecordKind) -> bool {
         use RecordKind::{ConfigEntry, Intention, Policy, Role, Token};

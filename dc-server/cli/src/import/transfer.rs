@@ -13,7 +13,7 @@ use super::{
     locks::{Locks, SessionChanges},
     now_ms,
     plan::Plan,
-    preflight::{self, Preflight},
+    preflight::{self, ImportScope, Preflight},
     record::{Fingerprint, Record, RecordKind, Unsupported},
     writer::{self, Change, ChangeVerb},
 };
@@ -158,7 +158,7 @@ impl Transfer {
             ..KindReport::default()
         };
         if changes.iter().any(|change| change.verb == ChangeVerb::Delete) {
-            preflight::check_source(&mut self.consul, &self.preflight.source).await?;
+            preflight::check_source(&mut self.consul, &mut self.preflight).await?;
         }
         let outcomes = if self.mode == TransferMode::DryRun {
             let copies = source.keys().filter_map(|id| target.get(id));
@@ -221,6 +221,10 @@ impl Transfer {
                 let reason = "register it at the agent of Causeway on this machine";
                 leave_out = named(consul.remove(is_own).iter().filter(is_missing), reason);
                 causeway.remove(is_own);
+                if self.preflight.scope == ImportScope::Catalog {
+                    // In Causeway, the service `consul` stands for its own servers.
+                    consul.remove(Record::is_of_servers);
+                }
                 let unreadable = &consul.unreadable_nodes | &causeway.unreadable_nodes;
                 for side in [&mut consul, &mut causeway] {
                     side.remove(|record| unreadable.contains(&record.node().to_lowercase()));

@@ -298,7 +298,15 @@ fn readiness_and_explain_predict_a_loss() {
 
         federation.cluster.retire(federation.target);
         federation.cluster.run(SETTLING_TIME);
-        let after = of_working(federation.look_up(), &before);
+        let mut after = of_working(federation.look_up(), &before);
+        // Forecasts do not count a last resort.
+        for (lookup, datacenters) in &mut after {
+            let is_last_resort = datacenters.remove(&federation.target_name());
+            assert!(
+                !is_last_resort || datacenters.is_empty(),
+                "{lookup:?} also finds {datacenters:?}"
+            );
+        }
         check_forecast(federation.gateway_mode, &report, "/Then", &after);
         let findings = list(&readiness[0]["Findings"]).iter().filter(|it| it["Answer"] != "yes");
         // Lookups with `?dc=` would fail, too.

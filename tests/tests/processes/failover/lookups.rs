@@ -179,16 +179,16 @@ async fn failover_answers_every_lookup_through_three_failures() {
     let failures = std::mem::take(&mut *failed.lock());
     assert!(failures.is_empty(), "{failures:#?}");
 
-    // Without any instance the answer is empty.
     cluster.agents[third].kill();
-    until(timeouts::CHANGE, "no datacenter serves web", async || {
-        let found = get(&client, WEB).await?;
-        let by = found.header("x-causeway-served-dc").to_owned();
-        if found.text() == "[]" && by == "dc1" {
-            Ok(())
-        } else {
-            Err(format!("{by}: {}", found.text()))
-        }
+    wait_for_last_resort(&client).await;
+}
+
+/// Waits until the answer has the last known instance of dc2, and says that it is unconfirmed.
+async fn wait_for_last_resort(client: &Client) {
+    until(timeouts::CHANGE, "the last resort answers", async || {
+        let found = get(client, WEB).await?;
+        let is_marked = found.header("x-causeway-unconfirmed") == "true";
+        if is_marked && addresses(&found)? == [ADDRESSES[1]] { Ok(()) } else { Err(found.text()) }
     })
     .await;
 }
@@ -379,11 +379,7 @@ async fn failover_explain_predicts_the_result_of_a_loss() {
     let (code, _, then) = explain(&cluster, "dc3");
     assert_eq!((code, then.len()), (2, 0));
     cluster.agents[index].kill();
-    until(timeouts::CHANGE, "the answer is empty", async || {
-        let found = get(&client, WEB).await?;
-        if addresses(&found)?.is_empty() { Ok(()) } else { Err(found.text()) }
-    })
-    .await;
+    wait_for_last_resort(&client).await;
     // Without an assumption, the report includes what is lost now.
     until(timeouts::CHANGE, "the lost datacenters are reported", async || {
         let (code, found, _) = explain(&cluster, "");

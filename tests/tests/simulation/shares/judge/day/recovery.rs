@@ -11,7 +11,7 @@ use super::{
         truth::{Condition, Instances, Network},
         verdict::Property,
     },
-    Day, PHASE_TIME,
+    Day, PHASE_TIME, is_near,
 };
 use crate::shares::SETTLING_TIME;
 
@@ -83,7 +83,8 @@ impl Day {
         self.federation.register(self.services.iter().map(|truth| Some(&truth.instances)));
     }
 
-    /// No operator acts, so a manual return would show.
+    /// No operator acts, so a manual return would show. Lookups that avoid healthy instances before the pause may be
+    /// needed there during it, and then stay.
     pub(super) fn check_pause(&mut self, dc: usize) {
         self.federation.run(CALM_TIME);
         let before = self.observe();
@@ -91,7 +92,19 @@ impl Day {
         self.federation.run(PAUSE);
         self.federation.set_network(Network::Intact);
         self.federation.run(SETTLING_TIME);
-        self.check_unchanged(&before, &[0, 1, 2]);
+
+        for (service, (before, after)) in before.iter().zip(self.observe()).enumerate() {
+            let truth = &self.services[service];
+            let avoids_none = (truth.is_ordinary && !truth.has_scaled_in)
+                || is_near(before, &truth.simplest(Network::Intact));
+            if avoids_none && !is_near(before, &after) {
+                self.report(
+                    Property::NoMemory,
+                    service,
+                    format!("{before:.2?} has become {after:.2?}"),
+                );
+            }
+        }
     }
 
     /// Remote callers must not return at any moment while the servers elect a leader and update the mirrors.

@@ -103,6 +103,7 @@ fn registration(number: u64, nodes: u64, services: u64) -> Registration {
         address: format!("10.{}.{}.{}", on >> 16, on >> 8 & 255, on & 255).into(),
         tagged_addresses: [("lan".into(), "10.0.0.1".into())].into(),
         meta: [("rack".into(), format!("r{}", on % 50).into())].into(),
+        unconfirmed: None,
     };
     let id = format!("service-{service}-{number}");
     let alive = HealthCheck {

@@ -81,8 +81,8 @@ fn parse_threshold(text: &str) -> Result<u64, RequestError> {
 fn local_percent(instances: &[InstanceWithChecks], home: &Datacenter) -> u64 {
     let weight = |instance: &InstanceWithChecks| u64::from(instance.service.weights.passing.max(1));
     let local = instances.iter().filter(|it| it.dc.as_ref().is_none_or(|dc| dc == home));
-    // A last resort must not attract traffic.
-    let local = local.filter(|it| Trust::Local.includes(&it.node));
+    // The clients of a load balancer are remote callers, which only return to confirmed instances.
+    let local = local.filter(|it| Trust::Remote.includes(&it.node));
     let all: u64 = instances.iter().map(weight).sum();
     match local.map(weight).sum::<u64>() {
         0 => 0,

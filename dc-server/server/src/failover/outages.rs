@@ -13,7 +13,7 @@ use crate::federation::mirror::policy::StalenessLimits;
 
 /// An outage that ends within this time after its detection is a pause ([`super::pause`]). That includes the time to
 /// connect again and to update the mirror.
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// A mirror lags when it is this many times as old as a fresh one may be.
 const LAGGING_FACTOR: u32 = 3;

@@ -208,15 +208,16 @@ impl RecordFacts<'_> {
         memory: &mut ProgressMemory,
     ) -> Vec<StoredCeiling> {
         let policy = &targets.plan.policy;
-        let pause_end =
-            |it: &Candidate| self.view.pause_end(it.target.datacenter(self.view), self.now);
-        if memory.paused.update(&mut targets.candidates, pause_end, self.now) {
+        if memory.paused.restore(&mut targets.candidates, self.now) {
             compare(&targets.plan, &mut targets.candidates);
         }
         if let Some(survey) = self.survey {
             adopt_waits(targets.plan.comparison(), &mut targets.candidates, &survey.waiting);
         }
         let mut ceilings = advance(policy, &targets.candidates, memory, self.now);
+        let outage_end =
+            |it: &Candidate| self.view.pause_end(it.target.datacenter(self.view), self.now);
+        memory.paused.note(&targets.candidates, &ceilings, outage_end, self.now);
         ceilings.retain(|stored| !self.is_removed(&stored.target));
 
         let known = known.iter().flat_map(|known| &known.ceilings);

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! The indexes come from the leaders. So the lease expires if this command stops or hangs, if Consul has no leader or cannot
-//! be reached, or if the token is no longer valid.
+//! be reached, or if the token is no longer valid. A record that cannot be copied is reported, but does not end the lease:
+//! that would take all other instances away from their callers.
 
 use std::{io::Write, time::Duration};
 

@@ -5,19 +5,27 @@
 //! last. If the target is confirmed again within [`PAUSE_MAX`], it gets back the ceiling that it had before. Usually that is
 //! none, so its lookups return at once and need no operator. Instances that have failed meanwhile count as any other failure.
 //!
-//! A line that keeps flapping is lossy for longer than a pause, so its lookups return by the usual rules. They also do under
+//! The lookups of a target that keeps flapping return by the usual rules. They also do under
 //! a leader that was elected during the pause.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use api::catalog::Text;
+use api::{catalog::Text, failover_policy::FailoverPolicy};
 use state::failovers::StoredCeiling;
 
 use super::{candidate::Candidate, ceiling::Evidence, outages::PAUSE_MAX};
 
-/// The targets whose ceilings may have fallen for a pause only.
+/// A target gets its ceiling back this often in a row, if each time follows the last one within [`FLAPPING_TIME`].
+const RESTORES_MAX: u8 = 2;
+const FLAPPING_TIME: Duration = Duration::from_secs(60);
+
 #[derive(Debug, Clone, Default)]
-pub(super) struct PausedTargets(BTreeMap<Text, Pause>);
+pub(super) struct PausedTargets {
+    /// The targets whose ceilings may have fallen for a pause only.
+    pauses: BTreeMap<Text, Pause>,
+    /// How often in a row each target has got its ceiling back, and until when that counts.
+    restores: BTreeMap<Text, (u8, Duration)>,
+}
 
 #[derive(Debug, Clone)]
 struct Pause {
@@ -27,11 +35,24 @@ struct Pause {
 
 impl PausedTargets {
     /// Gives the targets that are back in time their earlier ceilings. Returns whether there were any.
-    pub(super) fn restore(&mut self, candidates: &mut [Candidate], now: Duration) -> bool {
-        self.0.retain(|_, pause| now < pause.end);
+    pub(super) fn restore(
+        &mut self,
+        policy: &FailoverPolicy,
+        candidates: &mut [Candidate],
+        now: Duration,
+    ) -> bool {
+        self.pauses.retain(|_, pause| now < pause.end);
+        self.restores.retain(|_, (_, end)| now < *end);
+
         let mut has_restored = false;
-        for candidate in candidates.iter_mut().filter(|candidate| !is_interrupted(candidate)) {
-            if let Some(pause) = self.0.remove(&candidate.name) {
+        for candidate in
+            candidates.iter_mut().filter(|candidate| !is_interrupted(policy, candidate))
+        {
+            let Some(pause) = self.pauses.remove(&candidate.name) else { continue };
+            let (count, end) = self.restores.entry(candidate.name.clone()).or_default();
+            *count = count.saturating_add(1);
+            *end = now + FLAPPING_TIME;
+            if *count <= RESTORES_MAX {
                 candidate.status = candidate.status.with_stored(pause.before.as_ref());
                 candidate.stored = pause.before;
                 has_restored = true;
@@ -44,12 +65,13 @@ impl PausedTargets {
     /// an outage of a target's datacenter counts as a pause.
     pub(super) fn note(
         &mut self,
+        policy: &FailoverPolicy,
         candidates: &[Candidate],
         next: &[StoredCeiling],
         outage_end: impl Fn(&Candidate) -> Option<Duration>,
         now: Duration,
     ) {
-        for candidate in candidates.iter().filter(|candidate| is_interrupted(candidate)) {
+        for candidate in candidates.iter().filter(|candidate| is_interrupted(policy, candidate)) {
             let percent = candidate.status.stored.unwrap_or(100);
             let falls =
                 next.iter().any(|next| next.target == candidate.name && next.percent < percent);
@@ -57,49 +79,78 @@ impl PausedTargets {
             let end = outage_end(candidate).or(is_unconfirmed.then_some(now + PAUSE_MAX));
             if let Some(end) = end.filter(|_| falls) {
                 let pause = || Pause { end, before: candidate.stored.clone() };
-                self.0.entry(candidate.name.clone()).or_insert_with(pause);
+                self.pauses.entry(candidate.name.clone()).or_insert_with(pause);
             }
         }
     }
 
     pub(super) fn next_check(&self) -> Option<Duration> {
-        self.0.values().map(|pause| pause.end).min()
+        let restores = self.restores.values().map(|(_, end)| *end);
+        self.pauses.values().map(|pause| pause.end).chain(restores).min()
     }
 }
 
-/// After an outage, a datacenter may still be degraded for a moment.
-fn is_interrupted(Candidate { status, .. }: &Candidate) -> bool {
-    !status.reachable || status.is_degraded || status.evidence != Evidence::Confirmed
+/// After an outage, a datacenter may still be degraded for a moment. A few instances that stay unconfirmed do not count.
+fn is_interrupted(policy: &FailoverPolicy, Candidate { status, .. }: &Candidate) -> bool {
+    let lacks_evidence = match status.evidence {
+        Evidence::Confirmed => false,
+        Evidence::Missing => !status.is_complete(policy),
+        Evidence::Awaited => true,
+    };
+    !status.reachable || status.is_degraded || lacks_evidence
 }
 
 #[cfg(test)]
 mod tests {
+    use api::failover_policy::InstanceCount;
+
     use super::*;
     use crate::failover::{ceiling::TargetStatus, fixture::candidate};
 
-    /// Returns whether a target that has lost its lookups with this status at 0 s gets them back when it recovers.
-    fn is_restored(interrupted: TargetStatus, outage_end: Option<u64>, recovery: u64) -> bool {
-        let mut paused = PausedTargets::default();
+    /// Interrupts a target from the first to the second of `seconds`, and returns whether it gets its lookups back then.
+    /// One of its instances stays unconfirmed.
+    fn is_restored(
+        paused: &mut PausedTargets,
+        interrupted: TargetStatus,
+        seconds: [u64; 2],
+    ) -> bool {
+        let policy = FailoverPolicy::default();
+        let [start, recovery] = seconds.map(Duration::from_secs);
         let left = candidate(2, interrupted);
         let stored = StoredCeiling { target: left.name.clone(), ..Default::default() };
-        let end = |_: &Candidate| outage_end.map(Duration::from_secs);
-        paused.note(&[left], std::slice::from_ref(&stored), end, Duration::ZERO);
+        let outage_end = |it: &Candidate| (!it.status.reachable).then_some(start + PAUSE_MAX);
+        paused.note(&policy, &[left], std::slice::from_ref(&stored), outage_end, start);
 
-        let recovered = TargetStatus { reachable: true, ..Default::default() };
+        let count =
+            InstanceCount { healthy: 9, healthy_weight: 9, unconfirmed: 1, ..Default::default() };
+        let recovered = TargetStatus { count, normal: 10, ..unconfirmed() };
         let mut back = [Candidate { stored: Some(stored), ..candidate(2, recovered) }];
-        paused.restore(&mut back, Duration::from_secs(recovery));
+        paused.restore(&policy, &mut back, recovery);
         back[0].stored.is_none()
+    }
+
+    fn unconfirmed() -> TargetStatus {
+        TargetStatus { reachable: true, evidence: Evidence::Missing, ..Default::default() }
     }
 
     #[test]
     fn only_a_short_outage_or_a_short_lack_of_evidence_is_forgotten() {
+        let once =
+            |status, seconds| is_restored(&mut PausedTargets::default(), status, [0, seconds]);
         let unreachable = TargetStatus::default();
-        let failed = TargetStatus { reachable: true, ..unreachable };
-        let unconfirmed = TargetStatus { evidence: Evidence::Missing, ..failed };
-        assert!(is_restored(unreachable, Some(10), 9));
-        assert!(!is_restored(unreachable, Some(10), 10));
-        assert!(is_restored(unconfirmed, None, 9));
-        assert!(!is_restored(unconfirmed, None, 10));
-        assert!(!is_restored(failed, Some(10), 1));
+        assert_eq!([once(unreachable, 9), once(unreachable, 10)], [true, false]);
+        assert_eq!([once(unconfirmed(), 9), once(unconfirmed(), 10)], [true, false]);
+        assert!(
+            !once(TargetStatus { reachable: true, ..unreachable }, 1),
+            "its instances have failed"
+        );
+    }
+
+    #[test]
+    fn a_flapping_source_is_held_down() {
+        let mut paused = PausedTargets::default();
+        let restored =
+            [0, 25, 50, 200].map(|at| is_restored(&mut paused, unconfirmed(), [at, at + 5]));
+        assert_eq!(restored, [true, true, false, true]);
     }
 }

@@ -185,11 +185,11 @@ fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
     let mut findings: Vec<Finding> = facts.stretched.iter().filter_map(majority).collect();
     for service in facts.failover.services.iter().filter(|it| !is_internal_service(&it.service)) {
         let mut lost = lost_lookups(facts, service);
+        let capacity = lost.is_empty().then(|| capacity::finding(facts, service)).flatten();
         // Whether the lookups would fail is not known then.
         if let Some(finding) = unconfirmed::finding(facts, service, !lost.is_empty()) {
             lost = vec![finding];
         }
-        let capacity = lost.is_empty().then(|| capacity::finding(facts, service)).flatten();
         findings
             .extend(lost.into_iter().chain(capacity).chain(experience::findings(facts, service)));
     }

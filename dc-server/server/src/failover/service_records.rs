@@ -208,7 +208,7 @@ impl RecordFacts<'_> {
         memory: &mut ProgressMemory,
     ) -> Vec<StoredCeiling> {
         let policy = &targets.plan.policy;
-        if memory.paused.restore(&mut targets.candidates, self.now) {
+        if memory.paused.restore(policy, &mut targets.candidates, self.now) {
             compare(&targets.plan, &mut targets.candidates);
         }
         if let Some(survey) = self.survey {
@@ -217,7 +217,7 @@ impl RecordFacts<'_> {
         let mut ceilings = advance(policy, &targets.candidates, memory, self.now);
         let outage_end =
             |it: &Candidate| self.view.pause_end(it.target.datacenter(self.view), self.now);
-        memory.paused.note(&targets.candidates, &ceilings, outage_end, self.now);
+        memory.paused.note(policy, &targets.candidates, &ceilings, outage_end, self.now);
         ceilings.retain(|stored| !self.is_removed(&stored.target));
 
         let known = known.iter().flat_map(|known| &known.ceilings);

@@ -20,9 +20,17 @@ impl Catalog {
         node: CatalogNode,
         create_index: u64,
     ) {
-        let key = fold(&node.name);
-        let name = node.name.clone();
         let record = IndexedRecord { value: node, create_index, modify_index: changes.index };
+        self.put_node_record(changes, record);
+    }
+
+    pub(super) fn put_node_record(
+        &mut self,
+        changes: &mut CatalogChanges,
+        record: IndexedRecord<CatalogNode>,
+    ) {
+        let name = record.value.name.clone();
+        let key = fold(&name);
         let previous = self.insert_node_record(&key, record, changes.index);
         changes.add(CatalogPart::Nodes);
         changes.add(CatalogPart::Node(key.clone()));

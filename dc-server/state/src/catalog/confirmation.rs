@@ -5,7 +5,7 @@
 
 use api::catalog::{CatalogNode, Text, Unconfirmed};
 
-use super::{Catalog, CatalogHost, SERF_HEALTH, fold, part::CatalogChanges};
+use super::{Catalog, CatalogHost, IndexedRecord, SERF_HEALTH, fold, part::CatalogChanges};
 use crate::ChangeSet;
 
 impl Catalog {
@@ -20,11 +20,22 @@ impl Catalog {
         for (name, unconfirmed) in marks {
             let record = self.host(name).map(|host| host.node.clone());
             if let Some(record) = record.filter(|it| it.value.unconfirmed != *unconfirmed) {
-                let node = CatalogNode { unconfirmed: *unconfirmed, ..record.value.clone() };
-                self.put_node(&mut changes, node, record.create_index);
+                self.put_mark(&mut changes, &record, *unconfirmed);
             }
         }
         self.commit_changes(changes, touched);
+    }
+
+    /// The node keeps its modify index. A server of an earlier version has no marks, and must still get the same result for
+    /// a transaction that compares this index.
+    pub(super) fn put_mark(
+        &mut self,
+        changes: &mut CatalogChanges,
+        record: &IndexedRecord<CatalogNode>,
+        unconfirmed: Option<Unconfirmed>,
+    ) {
+        let value = CatalogNode { unconfirmed, ..record.value.clone() };
+        self.put_node_record(changes, IndexedRecord { value, ..record.clone() });
     }
 
     /// Corrects a restored catalog by the `replaced` one. A backup only knows what ran when it was taken, so its nodes are

@@ -65,6 +65,13 @@ impl Catalog {
     }
 
     fn register_node(&mut self, changes: &mut CatalogChanges, key: &FoldedKey, node: &CatalogNode) {
+        let node = &self.with_mark(key, node);
+        if let Some(record) = self.hosts.get(key).map(|host| host.node.clone())
+            && *node == (CatalogNode { unconfirmed: node.unconfirmed, ..record.value.clone() })
+        {
+            return self.put_mark(changes, &record, node.unconfirmed);
+        }
+
         let known = match self.key_by_id(node) {
             Some(known) => self.hosts.get(&known),
             None => self.hosts.get(key),
@@ -73,8 +80,7 @@ impl Catalog {
         if let Some(old_key) = self.key_by_id(node).filter(|old_key| old_key != key) {
             self.remove_node(changes, &old_key);
         }
-        let node = self.with_mark(key, node);
-        self.put_node(changes, node, create_index);
+        self.put_node(changes, node.clone(), create_index);
     }
 
     /// Returns the record that a registration stores. Registering confirms a node, unless only its lease can do that.

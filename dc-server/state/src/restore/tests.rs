@@ -392,4 +392,9 @@ fn a_restore_neither_revives_dead_nodes_nor_outdates_running_ones() {
     };
     assert_eq!(instances("old"), [("dead", Some(Unconfirmed::AgentMissing)), ("external", None)]);
     assert_eq!(instances("new"), [("running", None)]);
+
+    let restored_at = cluster.state.applied();
+    cluster.apply(&saved[0]);
+    let node = cluster.state.catalog().host(&"dead".into()).unwrap().node();
+    assert_eq!((node.value.unconfirmed, node.modify_index), (None, restored_at));
 }

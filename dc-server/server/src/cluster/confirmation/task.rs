@@ -80,7 +80,11 @@ pub fn start(
 impl NodeConfirmation {
     /// Renews a lease, as the leader. Answers `false` if no node names it.
     pub(crate) async fn renew_lease(&self, name: &Text) -> Result<Answer, RetryReason> {
-        let Shared { raft, renewals, .. } = &*self.0;
+        let Shared { raft, pool, renewals, .. } = &*self.0;
+        if !all_know_marks(&pool.members()) {
+            let limitation = CommandGroup::Confirmation.limitation();
+            return Err(RpcError::Failed(format!("{limitation}: upgrade all servers first")).into());
+        }
         raft.confirm_leadership(ReadConsistency::Lease).await?;
         let state = raft.view().load();
         let is_named = state.catalog().hosts().any(|host| host.node().value.lease() == Some(name));
@@ -173,11 +177,18 @@ impl Shared {
         let is_settled = term.settled.as_ref().is_some_and(|(nodes, pool, known)| {
             *nodes == index && Arc::ptr_eq(pool, &members) && *known == facts
         });
-        if is_settled || !all_know_marks(&members) {
+        if is_settled {
             return Ok(());
         }
 
-        let marks = plan(&state, &members, &facts);
+        let mut marks = plan(&state, &members, &facts);
+        if !all_know_marks(&members) {
+            // Marks from before an earlier version has joined must still end.
+            let is_marked = |node| {
+                state.catalog().host(node).is_some_and(|it| it.node().value.unconfirmed.is_some())
+            };
+            marks = marks.iter().filter(|(node, _)| is_marked(node)).cloned().collect();
+        }
         drop(state);
         term.settled = marks.is_empty().then_some((index, members, facts));
         log_marks(&marks);

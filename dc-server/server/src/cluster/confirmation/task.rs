@@ -184,10 +184,10 @@ impl Shared {
         let mut marks = plan(&state, &members, &facts);
         if !all_know_marks(&members) {
             // Marks from before an earlier version has joined must still end.
-            let is_marked = |node| {
+            let is_marked = |node: &Text| {
                 state.catalog().host(node).is_some_and(|it| it.node().value.unconfirmed.is_some())
             };
-            marks = marks.iter().filter(|(node, _)| is_marked(node)).cloned().collect();
+            marks.retain(|(node, _)| is_marked(node));
         }
         drop(state);
         term.settled = marks.is_empty().then_some((index, members, facts));

@@ -171,7 +171,6 @@ impl FailoverRequests {
         let failover = self.failover.clone();
         let access = access.clone();
         let client = access.here().clone();
-        let cost = self.explain_cost(explain);
         let FailoverExplain { service, overload_percent, is_complete, .. } = explain.clone();
         let combine = move || {
             let view = failover.view();
@@ -189,7 +188,7 @@ impl FailoverRequests {
                 report(&lost, f64::from(overload_percent) / 100.0, &callers, &available, unknown);
             Ok((FailoverReport { no_mirror, silent, disconnected, ..report }, filtered))
         };
-        self.context.queries.run(&client, cost, combine).await
+        self.context.queries.run(&client, self.explain_cost(explain), combine).await
     }
 
     /// Returns the report about the loss of a datacenter, with all services, whatever the request's token may

@@ -32,7 +32,10 @@ tests:
       - { series: 'causeway_mirror_age_seconds{datacenter="dc1", instance="a", dc="dc3"}', values: "100+10x20" }
       - { series: 'causeway_mirror_age_seconds{datacenter="dc1", instance="a", dc="dc2"}', values: "100+10x20" }
     alert_rule_test:
-      - eval_time: 0s
+      - eval_time: 10s
+        alertname: CausewayDatacenterLost
+        exp_alerts: []
+      - eval_time: 20s
         alertname: CausewayDatacenterLost
         exp_alerts:
           - exp_labels: { dc: dc3, severity: critical }

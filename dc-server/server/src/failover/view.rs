@@ -168,7 +168,7 @@ impl FederationView {
         }
     }
 
-    /// Returns those of the datacenters whose catalog this server lacks.
+    /// Returns each of the given datacenters for which this server has no mirror.
     pub fn without_mirror(&self, datacenters: &[Datacenter]) -> Vec<Datacenter> {
         datacenters.iter().filter(|dc| self.state(dc).is_none()).cloned().collect()
     }

@@ -67,6 +67,7 @@ pub(super) async fn run(
         monitor_retries: job.monitor_retries,
     };
     let mut driver = Driver { job, exchange, program: Program::NotRunning, has_failed: false, err };
+    driver.log("Attempting lock acquisition");
     driver.run(LockEngine::start(job.keys.clone(), settings, session)).await??;
     Ok(!driver.has_failed)
 }

@@ -218,17 +218,18 @@ async fn semaphore_has_room_for_its_limit() {
 async fn lock_in_a_lost_datacenter_stops_its_holder_and_is_acquired_later() {
     let specs = ["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 });
     let mut cluster = start(&specs).await;
-    let args = ["-datacenter=dc2", "job"];
+    let args = ["-datacenter=dc2", "-verbose", "job"];
     let wait = "while true; do sleep 0.05; done";
     let mut holder = LockCommand::start(&cluster.agents[0], "holder", &args, wait);
     let first = holder.wait_for("started").await[0];
     let mut waiting = LockCommand::start(&cluster.agents[0], "waiting", &args, "true");
-    let client = cluster.agents[1].client();
-    let sessions = until(timeouts::CHANGE, "both commands have a session", async || {
-        let sessions = client.json("/v1/session/list").await.unwrap();
-        if sessions[1].is_object() { Ok(sessions) } else { Err(sessions.to_string()) }
+    // dc2 lists a session before the command has the response, and a command without a session gives up.
+    until(timeouts::CHANGE, "the second command has a session", async || {
+        let errors = waiting.errors();
+        if errors.contains("Attempting lock acquisition") { Ok(()) } else { Err(errors) }
     })
     .await;
+    let sessions = cluster.agents[1].client().json("/v1/session/list").await.unwrap();
     assert_eq!(sessions[0]["Node"], "dc1-s1.dc1", "{sessions}");
 
     cluster.agents[1].kill();

@@ -4,6 +4,7 @@
 //! change ────────────▶ plan, send                               immediately
 //! about every minute ▶ read the catalog, compare, plan, send    full sync
 //! failure ───────────▶ full sync                                with increasing delay
+//! servers return ────▶ full sync                                soon: they may have been rebuilt
 //! ```
 //!
 //! After failures, the next attempt is made early when the pool changes or a leader is elected. A
@@ -49,7 +50,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 /// The first failures are not logged as warnings, because a new agent may not know a server yet.
 const FAILURES_BEFORE_WARNING: u64 = 3;
 
-/// Maximum random delay before a retry after the servers return or the pool changes.
+/// Maximum random delay before a sync after the servers return, or before a retry after the pool changes.
 const RECOVERY_SPREAD: Duration = Duration::from_secs(3);
 
 /// Maximum number of concurrent requests. The servers write them to disk together.
@@ -80,6 +81,12 @@ impl SyncSchedule {
     fn retry_soon(&mut self, random: &mut SmallRng) {
         let soon = Instant::now() + random_delay(random, RECOVERY_SPREAD);
         self.retry_at = self.retry_at.map(|retry| retry.min(soon));
+    }
+
+    /// Brings the next full sync forward.
+    fn compare_soon(&mut self, random: &mut SmallRng, members: usize) {
+        let soon = Instant::now() + random_delay(random, RECOVERY_SPREAD * spread_factor(members));
+        self.full_sync_at = self.full_sync_at.min(soon);
     }
 }
 
@@ -119,9 +126,10 @@ async fn sync_loop(agent: &Agent, seed: u64) {
             Ok(()) = pool.changed(), if schedule.retry_at.is_some() => {
                 schedule.retry_soon(&mut random);
             }
-            Ok(()) = status.changed(), if schedule.retry_at.is_some() => {
+            Ok(()) = status.changed() => {
                 if status.borrow_and_update().is_connected() {
                     schedule.retry_soon(&mut random);
+                    schedule.compare_soon(&mut random, agent.pool.size());
                 }
             }
             Ok(()) = tokens.changed() => {
@@ -345,8 +353,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn sync_resumes_soon_after_servers_return() {
-        for seed in 0..8 {
-            let servers = Arc::new(FakeServers::new(Some(Err(RpcError::NoLeader))));
+        // An agent with nothing to report has no failed sync to retry.
+        let answers = [Err(RpcError::NoLeader), Ok(Answer::plain(""))];
+        for (seed, answer) in (0..16).zip(answers.into_iter().cycle()) {
+            let servers = Arc::new(FakeServers::new(Some(answer)));
             let AgentFixture { agent, stop, pool: _pool, commands: _orders } =
                 fixture::agent(servers.clone(), |_| {});
             let driving = tokio::spawn(run(agent, seed));

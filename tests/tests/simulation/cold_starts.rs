@@ -78,7 +78,13 @@ fn after_a_cold_start_only_agents_that_are_off_lose_their_callers() {
             "seed {seed}: {off:?}"
         );
 
+        // These clients never sync, so the leader waits for the whole grace time.
         cluster.start(CLIENTS[0]);
+        let [returned, _] = marks_during(&mut cluster, SETTLING_TIME / 2);
+        assert!(
+            is_failed || returned == [Some(Unconfirmed::AgentMissing)],
+            "seed {seed}: {returned:?}"
+        );
         assert_eq!(marks_during(&mut cluster, SETTLING_TIME)[0].last(), Some(&None), "seed {seed}");
     }
 }

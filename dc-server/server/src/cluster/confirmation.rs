@@ -8,8 +8,11 @@
 //! node with a lease ────a cold start────▶ Restarted ──for 20 s──▶ LeaseExpired ◀── restore, or no renewal for 20 s
 //! ```
 //!
-//! Each mark ends when the agent is alive in the LAN pool, or the lease is renewed. In a rolling restart, each server
-//! learns the pool from the others, so a new leader misses nobody.
+//! `Restarted` ends when the agent is alive in the LAN pool, and the marks of a leased node end with a renewal. After
+//! `AgentMissing` the records may be old, so the agent itself ends that mark with its next sync. An agent of an earlier
+//! version cannot see the mark: the leader removes it once the agent has been alive for the grace time.
+//!
+//! In a rolling restart, each server learns the pool from the others, so a new leader misses nobody.
 
 pub mod task;
 
@@ -41,6 +44,8 @@ struct SourceFacts {
     /// Only set for the first decision of a leader.
     election: Option<Election>,
     is_grace_over: bool,
+    /// The [`returned_agents`] that have had the time to sync.
+    overdue_agents: BTreeSet<Text>,
     current_leases: BTreeSet<Text>,
     /// Whether each source has had the time to renew its lease with this leader.
     knows_leases: bool,
@@ -50,6 +55,16 @@ struct SourceFacts {
 fn grace_time(state: &ReplicatedState) -> Duration {
     let agents = state.catalog().hosts().filter(had_agent).count();
     GRACE_TIME.max(SETTLED_PER_AGENT.mul_f64(agents as f64))
+}
+
+/// Returns the nodes that are marked as [`Unconfirmed::AgentMissing`], although their agents are alive.
+fn returned_agents(state: &ReplicatedState, members: &[PoolMember]) -> Vec<Text> {
+    let catalog = state.catalog();
+    let alive = members.iter().filter(|member| member.is_alive());
+    let hosts = alive.filter_map(|member| catalog.host(&member.profile.name.as_str().into()));
+    let nodes = hosts.map(|host| &host.node().value);
+    let marked = nodes.filter(|node| node.unconfirmed == Some(Unconfirmed::AgentMissing));
+    marked.map(|node| node.name.clone()).collect()
 }
 
 /// Returns the nodes whose marks must change, with their new marks.
@@ -72,6 +87,9 @@ fn plan(
             Some(lease) => lease_mark(node.unconfirmed, lease, facts),
             None if !had_agent(&host) => None,
             None => match (members.get(&node.name.to_lowercase()), node.unconfirmed) {
+                (Some(true), mark @ Some(Unconfirmed::AgentMissing)) => {
+                    mark.filter(|_| !facts.overdue_agents.contains(&node.name))
+                }
                 (Some(true), _) => None,
                 (None, None) if facts.election.is_some() && host.is_alive() && !is_migrating => {
                     Some(Unconfirmed::Restarted)

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 use topology::{NodeRole, PoolMember};
 use tracing::{info, warn};
 
-use super::{Election, GRACE_TIME, SourceFacts, grace_time, plan};
+use super::{Election, GRACE_TIME, SourceFacts, grace_time, plan, returned_agents};
 use crate::{
     cluster::task::{RetryLater, attempt},
     context::retry::RetryReason,
@@ -63,6 +63,8 @@ struct Term {
     grace_time: Duration,
     /// `None` once the first marks are written.
     election: Option<Election>,
+    /// Since when each of the [`returned_agents`] has been alive.
+    returned: BTreeMap<Text, Instant>,
     /// The inputs of the last plan that changed nothing: the index of the nodes, the pool and the other facts.
     settled: Option<(u64, Arc<Vec<PoolMember>>, SourceFacts)>,
 }
@@ -108,6 +110,7 @@ impl NodeConfirmation {
         let facts = SourceFacts {
             election: Some(Election::Succession),
             is_grace_over: false,
+            overdue_agents: BTreeSet::new(),
             current_leases: BTreeSet::new(),
             knows_leases: false,
         };
@@ -156,7 +159,14 @@ impl Shared {
     fn begin_term(&self, id: (u64, u64), election: Election) -> Term {
         self.renewals.lock().clear();
         let grace_time = grace_time(&self.raft.view().load());
-        Term { id, since: Instant::now(), grace_time, election: Some(election), settled: None }
+        Term {
+            id,
+            since: Instant::now(),
+            grace_time,
+            election: Some(election),
+            returned: BTreeMap::new(),
+            settled: None,
+        }
     }
 
     async fn check(&self, term: &mut Term) -> Result<(), RetryLater> {
@@ -165,9 +175,11 @@ impl Shared {
             renewals.retain(|_, renewed| renewed.elapsed() < LEASE_TIME);
             renewals.keys().cloned().collect()
         };
+        let overdue = term.returned.iter().filter(|(_, since)| since.elapsed() >= term.grace_time);
         let facts = SourceFacts {
             election: term.election,
             is_grace_over: term.since.elapsed() >= term.grace_time,
+            overdue_agents: overdue.map(|(node, _)| node.clone()).collect(),
             current_leases,
             knows_leases: term.since.elapsed() >= LEASE_TIME,
         };
@@ -180,6 +192,12 @@ impl Shared {
         if is_settled {
             return Ok(());
         }
+
+        let with_time = |node: Text| {
+            let since = term.returned.get(&node).copied().unwrap_or_else(Instant::now);
+            (node, since)
+        };
+        term.returned = returned_agents(&state, &members).into_iter().map(with_time).collect();
 
         let mut marks = plan(&state, &members, &facts);
         if !all_know_marks(&members) {

@@ -117,7 +117,8 @@ class Project:
         output = self.drill("run", "test.toml", code=code)
         assert "report:" in output, output
         report = self.report("test")
-        failed = [it["what"] for it in report["bounds"] if not it["kept"]]
+        assert all(it["verdict"] != "not-tested" for it in report["bounds"]), output
+        failed = [it["what"] for it in report["bounds"] if it["verdict"] == "exceeded"]
         return {what.removeprefix("longest outage of ").split(" from ")[0] for what in failed}, report
 
     def report(self, name):
@@ -172,6 +173,7 @@ def kill(project):
     }
     failing, report = project.failing_probes("break = 'kill'\nnodes = 'dc2'", probes)
     assert failing == {"there", "command"}, report["answers"]
+    assert sorted(report["broken"][0]["hit"]) == ["agent-dc2", "web-dc2"], report["broken"]
     answers = " ".join(report["answers"])
     for text in ["marked dc2 as lost", "web in dc1 moved from dc2 to dc3", "forecast was right"]:
         assert text in answers, answers

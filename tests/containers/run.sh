@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Runs the federation that `causeway topology render` writes in containers: sends requests between datacenters, kills
 # one datacenter and starts it again. Then kills a site of the plan `global`, calls services of the plan `mesh` through
-# the built-in proxies and through Envoy, runs drills in containers and keeps their reports. Ends with application_drills.py
-# and shop.py.
-# Needs Docker, docker-compose, mmdebstrap and tests/tools/get_envoy.sh, removes everything except the reports and the
-# base image of the shop, and takes about twenty minutes.
+# the built-in proxies and through Envoy, runs drills in containers and keeps their reports. Ends with application_drills.py,
+# project_drills.py, broken_applications.py and shop.py.
+# Needs `tests/tools/install.sh containers images` and tests/tools/get_envoy.sh, removes everything except the reports and the
+# base image of the shop, and takes about half an hour.
 #
 #   tests/containers/run.sh BINARY REPORTS       BINARY must be static, REPORTS is a directory
 set -euo pipefail
@@ -189,4 +189,6 @@ sys.exit(any(limit["limit"] == "0" or limit["measured"].startswith("not in time"
 done
 
 "$here/application_drills.py" "$binary"
+"$here/project_drills.py" "$binary"
+"$here/broken_applications.py" "$binary"
 "$here/shop.py" "$binary" "$reports/shop"

@@ -97,6 +97,17 @@ cross_tools() { # MACHINE
 }
 
 # BusyBox is only unpacked, because its package would replace the BusyBox of this machine.
+static_busybox() { # DIRECTORY
+  [ ! -x "$1/busybox" ] || return 0
+  mkdir -p "$1"
+  (
+    cd "$1"
+    apt-get download -qq busybox-static || { apt-get update -qq && apt-get download -qq busybox-static; }
+    dpkg --extract busybox-static_*.deb busybox-static
+    find busybox-static -type f -path '*/bin/busybox' -exec cp {} busybox \;
+  )
+}
+
 kubernetes() {
   local dir=$tools/kubernetes
   debian containerd:containerd pgrep:procps runc:runc ip:iproute2 iptables:iptables openssl:openssl promtool:prometheus ca-certificates
@@ -109,13 +120,7 @@ kubernetes() {
     micromamba create --quiet --yes --prefix "$dir" --channel conda-forge \
       kubernetes-{server,node,client}=1.34.3 kubernetes-helm=4 etcd cni-plugins coredns >/dev/null
   fi
-  [ ! -x "$dir/busybox" ] || return 0
-  (
-    cd "$dir"
-    apt-get download -qq busybox-static || { apt-get update -qq && apt-get download -qq busybox-static; }
-    dpkg --extract busybox-static_*.deb busybox-static
-    find busybox-static -type f -path '*/bin/busybox' -exec cp {} busybox \;
-  )
+  static_busybox "$dir"
 }
 
 for group; do
@@ -140,7 +145,10 @@ for group; do
       ;;
     compare) debian ip:iproute2 openssl:openssl ;;
     alerts) debian prometheus:prometheus ;;
-    containers) docker compose version >/dev/null 2>&1 || debian docker:docker.io docker-compose:docker-compose ;;
+    containers)
+      docker compose version >/dev/null 2>&1 || debian docker:docker.io docker-compose:docker-compose
+      static_busybox "$tools/busybox"
+      ;;
     images) debian mmdebstrap:mmdebstrap ip:iproute2 ;;
     compose)
       debian curl:curl ca-certificates

@@ -4,7 +4,7 @@
     tests/containers/shop.py BINARY REPORTS [SCENARIO]...       REPORTS is a directory
 
 Needs Docker with Compose, curl and mmdebstrap. Only the base image remains, see shop_base.sh. SHOP_PORT selects the
-port on 127.0.0.1; the default is a free one. Takes up to twelve minutes on a busy machine. The scenarios freeze and
+port on 127.0.0.1; the default is a free one. Takes up to fifteen minutes on a busy machine. The scenarios freeze and
 cut only run if they are named.
 """
 
@@ -70,7 +70,7 @@ class Shop:
         return await_output(self.attempt, command, pattern, TIMEOUT_SECONDS, interval=1)
 
     def start(self) -> None:
-        """Runs the first block of commands in the section about the shop."""
+        """Runs the first block of commands in the section about the shop, and orders before the standbys start."""
         base = self.run(f"'{ROOT}/tests/containers/shop_base.sh'")
         self.run(f"strip -o ../causeway '{self.binary}'")
         self.run(f"'{ROOT}/dc-server/packaging/image.sh' ../causeway {IMAGE} | docker load")
@@ -89,10 +89,21 @@ class Shop:
         block = re.findall(r"```console\n(.*?)```", section, re.DOTALL)[0]
         for step in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:
             command, _, output = step.strip().partition("\n")
+            if command.startswith("docker-compose up"):
+                self.order_without_standby(command)
             if output:
                 self.expect(command, ".*".join(re.escape(part.strip(" ")) for part in output.split("...")))
             else:
                 self.run(command)
+
+    def order_without_standby(self, up: str) -> None:
+        """Starts only one database, and checks that a commit in the new cluster waits for a standby."""
+        self.run(f"{up} global1 global2 global3 dc1 db1 web1")
+        request = "within web1 python3 -c 'import urllib.request as r; print(r.urlopen({}, timeout=5).read())'"
+        self.expect(request.format('"http://web1:8080/health"'), "healthy")
+        order = self.attempt(request.format('"http://web1:8080/orders", b"early"'))
+        assert "stored" not in order.stdout, "the shop has acknowledged an order without a standby"
+        self.expect("within web1 psql -h db1 -U postgres -Atc 'SELECT wait_event FROM pg_stat_activity'", "SyncRep")
 
     def get(self, *urls: str) -> str:
         """Returns a command that requests URLs in the network of the shop."""
@@ -121,7 +132,7 @@ class Shop:
     def survive(self, name: str, datacenter: str) -> None:
         earlier = self.acknowledged()
         report = self.drill(name, datacenter, f"{name}-{datacenter}")
-        assert report["kept"], f"limits exceeded: {exceeded(report)}"
+        assert report["kept"], f"limits not met: {unmet(report)}"
         assert report["records"][0]["acknowledged"] > 0
         self.await_recovery()
         lost = self.acknowledged() - earlier - self.stored()
@@ -144,8 +155,9 @@ def free_port() -> str:
         return str(listener.getsockname()[1])
 
 
-def exceeded(report: dict[str, Any]) -> list[str]:
-    return [limit["what"] for limit in report["bounds"] if not limit["kept"]]
+def unmet(report: dict[str, Any]) -> dict[str, str]:
+    """Returns the verdicts of the limits that are exceeded or not tested."""
+    return {limit["what"]: limit["verdict"] for limit in report["bounds"] if limit["verdict"] != "met"}
 
 
 def lose(shop: Shop) -> None:
@@ -175,23 +187,25 @@ def without_policy(shop: Shop) -> None:
     shop.run(f"within dc1 consul config write - <<<'{json.dumps(resolver)}'")
     report = shop.drill("lose-datacenter", primary, "without-policy")
     shop.run("within dc1 consul config delete -kind=service-resolver -name=postgres")
-    assert "longest outage of orders" in exceeded(report)
-    assert any(answer.startswith("orders failed for") for answer in report["answers"]), report["answers"]
+    outage = next(limit for limit in report["bounds"] if limit["what"] == "longest outage of orders")
+    assert outage["verdict"] == "exceeded" and outage["measured"].startswith("did not recover"), outage
     assert report["records"][0]["lost"] == []
 
 
 def asynchronous(shop: Shop) -> None:
     """The primary acknowledges orders behind the cut until it notices that it has lost the lock."""
     primary = shop.await_recovery()
-    shop.run("within db1 patronictl edit-config --force --set synchronous_mode=false")
+    edit = "within db1 patronictl edit-config --force"
+    # The empty text overrides the default in postgresql.conf.
+    shop.run(f"""{edit} --set synchronous_mode=false --pg 'synchronous_standby_names=""'""")
     shop.expect(shop.get(f"http://db{primary[-1]}:8008/patroni"), r'("sync_state": "async".*){2}')
     earlier = shop.acknowledged()
     # The probe works at first, so the drill would otherwise clear the cut before the failover.
     report = shop.drill("split-wan", primary, "asynchronous", "-for=35s")
-    shop.run("within db1 patronictl edit-config --force --set synchronous_mode=quorum")
+    shop.run(f"{edit} --set synchronous_mode=quorum --pg synchronous_standby_names=null")
     lost = shop.acknowledged() - earlier - shop.stored()
     assert lost, "no order was lost"
-    assert "lost records of orders" in exceeded(report)
+    assert unmet(report).get("lost records of orders") == "exceeded", unmet(report)
     named = set(report["records"][0]["lost"])
     assert named == lost, f"lost but not named: {sorted(lost - named)}; named but not lost: {sorted(named - lost)}"
 

@@ -28,6 +28,7 @@ postgresql:
   listen: 0.0.0.0:5432
   bin_dir: /usr/lib/postgresql/17/bin
   data_dir: /data/postgresql
+  custom_conf: /shop/postgresql.conf
   parameters: { unix_socket_directories: "" }
   authentication:
     superuser: { username: postgres }

@@ -130,13 +130,32 @@ impl AgentConnection {
         request: ApiRequest<'_>,
         timeout: Duration,
     ) -> anyhow::Result<ApiResponse> {
+        let uri = self.uri(request.path, request.query);
+        self.send_encoded(request.method, &uri, request.body, timeout).await
+    }
+
+    /// Sends a request whose path and query are already percent-encoded.
+    pub async fn send_encoded(
+        &mut self,
+        method: Method,
+        uri: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> anyhow::Result<ApiResponse> {
         loop {
-            let (call, prepared) = self.prepare(request.clone())?;
+            let (call, prepared) = self.prepare(method.clone(), uri, body.clone())?;
             let response = self.exchange(call, prepared, timeout).await?;
             if response.status != StatusCode::FORBIDDEN || !self.reload_token() {
                 return Ok(response);
             }
         }
+    }
+
+    /// Connects unless the connection is open. Callers use this to tell a request that was never sent from one whose
+    /// effect is unknown.
+    pub async fn ensure_open(&mut self, timeout: Duration) -> anyhow::Result<()> {
+        self.open = Some(self.take_connection(Instant::now() + timeout).await?);
+        Ok(())
     }
 
     /// Returns whether the file has another token now.
@@ -154,8 +173,7 @@ impl AgentConnection {
         body: RequestBody,
         timeout: Duration,
     ) -> anyhow::Result<ApiResponse> {
-        let head = ApiRequest { method: Method::PUT, path, query, body: Bytes::new() };
-        let (call, request) = self.prepare(head)?;
+        let (call, request) = self.prepare(Method::PUT, &self.uri(path, query), Bytes::new())?;
         self.exchange(call, request.map(|_| body), timeout).await
     }
 
@@ -188,7 +206,8 @@ impl AgentConnection {
         request: ApiRequest<'_>,
         timeout: Duration,
     ) -> anyhow::Result<StreamingResponse> {
-        let (call, request) = self.prepare(request)?;
+        let uri = self.uri(request.path, request.query);
+        let (call, request) = self.prepare(request.method, &uri, request.body)?;
         let deadline = Instant::now() + timeout;
         let head = timeout_at(deadline, self.send_head(request, deadline)).await;
         let head = head.unwrap_or_else(|_| Err(timeout_error(timeout)));
@@ -200,16 +219,21 @@ impl AgentConnection {
         Err(rejection.error())
     }
 
-    /// Returns the request, and its description for errors.
-    fn prepare(&self, request: ApiRequest<'_>) -> anyhow::Result<(Call, Request<RequestBody>)> {
-        let ApiRequest { method, path, query, body } = request;
+    fn uri(&self, path: &str, query: &[(&str, &str)]) -> String {
         let common = self.query.iter().map(|(name, value)| (*name, value.as_str()));
         let pairs: Vec<String> = common.chain(query.iter().copied()).map(query_pair).collect();
-        let mut uri = percent_encoded(path);
-        if !pairs.is_empty() {
-            uri = format!("{uri}?{}", pairs.join("&"));
-        }
-        let mut request = Request::builder().method(&method).uri(&uri).body(full_body(body))?;
+        let path = percent_encoded(path);
+        if pairs.is_empty() { path } else { format!("{path}?{}", pairs.join("&")) }
+    }
+
+    /// Returns the request, and its description for errors.
+    fn prepare(
+        &self,
+        method: Method,
+        uri: &str,
+        body: Bytes,
+    ) -> anyhow::Result<(Call, Request<RequestBody>)> {
+        let mut request = Request::builder().method(&method).uri(uri).body(full_body(body))?;
         *request.headers_mut() = self.headers.clone();
         Ok((Call { method, url: format!("{}{uri}", self.target) }, request))
     }
@@ -220,10 +244,7 @@ impl AgentConnection {
         mut request: Request<RequestBody>,
         deadline: Instant,
     ) -> anyhow::Result<HttpReply> {
-        let open = match self.open.take().filter(|connection| !connection.is_closed()) {
-            Some(open) => open,
-            None => self.connect(deadline).await?,
-        };
+        let open = self.take_connection(deadline).await?;
         let Some(forwarding) = &self.forwarding else {
             return open.send(request).await.map_err(with_causes);
         };
@@ -237,7 +258,11 @@ impl AgentConnection {
         Ok(reply)
     }
 
-    async fn connect(&mut self, deadline: Instant) -> anyhow::Result<HttpConnection> {
+    /// Returns the open connection, or a new one.
+    async fn take_connection(&mut self, deadline: Instant) -> anyhow::Result<HttpConnection> {
+        if let Some(open) = self.open.take().filter(|connection| !connection.is_closed()) {
+            return Ok(open);
+        }
         let limit = Instant::now() + CONNECT_TIMEOUT;
         let (open, forwarding) =
             timeout_at(limit, self.target.connect(&self.proxies, limit.min(deadline)))

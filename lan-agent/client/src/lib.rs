@@ -1,4 +1,4 @@
-//! The client of the HTTP API, for the command line and the proxies.
+//! The client of the HTTP API, for the command line, the proxies and the drills.
 //!
 //! ```text
 //! connection      requests to an agent: headers, token, timeouts

@@ -4,7 +4,7 @@
 //! change ────────────▶ plan, send                               immediately
 //! about every minute ▶ read the catalog, compare, plan, send    full sync
 //! failure ───────────▶ full sync                                with increasing delay
-//! servers return ────▶ full sync                                soon: they may have been rebuilt
+//! a leader is back ──▶ full sync                                soon: its catalog may be a new one
 //! ```
 //!
 //! After failures, the next attempt is made early when the pool changes or a leader is elected. A

@@ -5,7 +5,8 @@
 //! mirrors of increasing age.
 
 use drills::report::{
-    DrillEvent, DrillReport, EventKind, FaultSpan, HealthSpan, LimitResult, RequestSeries,
+    DrillEvent, DrillReport, EventKind, FaultSpan, HealthSpan, LimitResult, Measurement,
+    RequestSeries, Verdict,
 };
 
 /// Seconds before the first fault.
@@ -59,7 +60,7 @@ impl SampleReport {
             began: "2026-12-19T00:51:15Z".to_owned(),
             version: "0.1.0".to_owned(),
             seed: 1_592_653_589,
-            passed: limits.iter().all(|limit| limit.met),
+            verdict: Verdict::of_all(&limits),
             limits,
             figures: figures.map(|(name, value)| (name.to_owned(), value)).into(),
             timeline: self.faults().iter().flat_map(|span| events(span, &names)).collect(),
@@ -81,6 +82,7 @@ impl SampleReport {
             from_seconds: from,
             to_seconds: from + f64::from(self.outage_seconds),
             what: "kill dc2".to_owned(),
+            ..FaultSpan::default()
         };
         starts.map(span).collect()
     }
@@ -90,11 +92,8 @@ impl SampleReport {
     }
 
     fn limits(&self) -> Vec<LimitResult> {
-        let limit = |what: &str, limit: &str, measured: &str| LimitResult {
-            what: what.to_owned(),
-            limit: limit.to_owned(),
-            measured: measured.to_owned(),
-            met: true,
+        let limit = |what: &str, limit: &str, measured: &str| {
+            LimitResult::new(what, limit, Measurement::Within(measured.to_owned()))
         };
         let mut limits = vec![
             limit("all remote servers mark dc2 as lost", "within 5 s", "after 3.1 s"),
@@ -110,15 +109,15 @@ impl SampleReport {
             ),
             limit("lookups fail over to another datacenter", "within 1 s", "after 0.4 s"),
             limit("no requests to unaffected targets fail", "0", "0 of 9214"),
-            limit("dc2 responds to all datacenters", "within 15 s", "after 1.2 s"),
-            limit("no acknowledged write is lost", "0", "0 of 1384"),
+            limit("dc2 responds to all datacenters", "within 15 s", "after 1.2 s").as_headline(),
+            limit("no acknowledged write is lost", "0", "0 of 1384").as_headline(),
             limit("no write is applied twice", "0", "0 of 1384"),
         ];
         if !self.passed {
             limits[0].measured = "after 6.3 s".to_owned();
             limits[6].measured = "2 of 1384".to_owned();
-            limits[0].met = false;
-            limits[6].met = false;
+            limits[0].verdict = Verdict::Exceeded;
+            limits[6].verdict = Verdict::Exceeded;
         }
         limits
     }

@@ -222,7 +222,14 @@ impl ApiClient {
     }
 }
 
-fn connection(
+/// Returns the flags for TLS, for commands that name their agents in another way.
+pub fn tls_flags() -> Vec<Flag> {
+    let names = ["ca-file", "ca-path", "client-cert", "client-key", "tls-server-name"];
+    AGENT_FLAGS().into_iter().filter(|flag| names.contains(&flag.name)).collect()
+}
+
+/// Reads the address and the TLS settings from flags and environment variables. Connects at the first request.
+pub fn connection(
     args: &ParsedArgs,
     env: &BTreeMap<String, String>,
     token: Option<HeaderValue>,

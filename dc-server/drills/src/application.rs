@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!   drill file ──▶ steps ──▶ runner ──▶ summary ──▶ crate::report
-//!        │                    │  ▲        outage, records
+//!        │                    │  ▲        outage, records, evidence
 //!        ▼                    ▼  │
-//!      probe               target  prober, observer ──▶ origin ──▶ request
-//!                     compose, programs                    └─▶ companion (in the network of a container)
+//!      probe               target  prober, lister, observer ──▶ origin ──▶ request
+//!                     compose, programs                            └─▶ companion (in the network of a container)
 //! ```
 //!
 //! The application already runs, in a Compose project or on machines of the user. The drill injects faults into a
@@ -17,6 +17,8 @@
 mod agent;
 pub mod companion;
 pub mod compose;
+pub mod evidence;
+mod lister;
 mod observer;
 mod origin;
 mod outage;

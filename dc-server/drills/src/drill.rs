@@ -46,6 +46,11 @@ pub enum DrillError {
     /// An agent of an external federation sent an unexpected response.
     #[error("unexpected response from the agent at {at}: {reason}")]
     ExternalAgent { at: SocketAddr, reason: String },
+    #[error(
+        "the token lacks {permissions} at {agent}: the clients of a drill need write access to \
+         key_prefix \"drill/\", service \"drill-visitor\" and session_prefix \"\""
+    )]
+    Denied { agent: String, permissions: String },
     /// Another drill's keys are present.
     #[error(
         "{dc} has keys of another drill: wait until it ends, or delete them with \

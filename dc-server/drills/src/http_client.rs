@@ -1,32 +1,39 @@
-//! A small HTTP/1.1 client for requests to agents, used by the command line, topologies and drills.
+//! Concurrent requests to several agents, for topologies and drills: a pool of the connections of [`client`].
 //!
-//! Connections are reused. Every request has a timeout and a maximum response size. Errors
-//! distinguish requests without effect (no connection) from those that may have had one (connection
-//! lost or timeout after the request was sent).
+//! Every request has a timeout. Errors distinguish requests without effect (no connection) from those that may have had
+//! one (connection lost or timeout after the request was sent).
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    fmt,
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
-use client::exchange::root_cause;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::{HeaderMap, Method, Request, StatusCode, header::HeaderValue};
-use hyper_util::{
-    client::legacy::{self, connect::HttpConnector},
-    rt::{TokioExecutor, TokioTimer},
-};
+use client::{AgentConnection, ConnectionConfig};
+use hyper::{HeaderMap, Method, StatusCode};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
+use tokio::time::{Instant, timeout};
 
-/// Maximum response size: many times the keys of a drill.
-const ANSWER_LEN_MAX: usize = 256 << 20;
-
+/// An agent may close an older connection just as a request is sent.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Clones share their connections.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct HttpClient {
-    inner: legacy::Client<HttpConnector, Full<Bytes>>,
-    /// ACL token of all requests.
-    token: Option<HeaderValue>,
+    pools: Arc<Mutex<BTreeMap<SocketAddr, ConnectionPool>>>,
+    reuses_connections: bool,
+}
+
+/// The connections to one address. There are as many as there were concurrent requests.
+struct ConnectionPool {
+    /// Has the settings of new connections, and is never opened.
+    template: AgentConnection,
+    /// With the time of their last response, the newest last.
+    idle: Vec<(Instant, AgentConnection)>,
 }
 
 /// A response, whatever its status.
@@ -49,9 +56,6 @@ pub enum HttpError {
     /// No response in time, so the effect is unknown.
     #[error("no response from {to} within {within:?}")]
     Deadline { to: SocketAddr, within: Duration },
-    /// The request could not be built.
-    #[error("invalid request: {reason}")]
-    Request { reason: String },
 }
 
 impl HttpAnswer {
@@ -90,28 +94,19 @@ pub fn ensure_success(answer: Result<HttpAnswer, HttpError>) -> Result<(), Strin
 }
 
 impl HttpClient {
+    /// Creates a client that uses plain HTTP without a token.
     pub fn new() -> Self {
-        Self::with_idle_connections(usize::MAX)
+        Self { pools: Arc::default(), reuses_connections: true }
     }
 
     /// Creates a client that opens a connection for each request.
     pub fn without_reuse() -> Self {
-        Self::with_idle_connections(0)
+        Self { reuses_connections: false, ..Self::new() }
     }
 
-    fn with_idle_connections(per_host_max: usize) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        let inner = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_MAX)
-            .pool_max_idle_per_host(per_host_max)
-            .build(connector);
-        Self { inner, token: None }
-    }
-
-    pub fn with_token(self, token: Option<HeaderValue>) -> Self {
-        Self { token, ..self }
+    /// Sends the requests for an address with the settings of a connection: its URL, its token and its certificates.
+    pub fn configure(&self, address: SocketAddr, template: AgentConnection) {
+        self.pools.lock().insert(address, ConnectionPool { template, idle: Vec::new() });
     }
 
     /// Sends a GET request. `path` includes the query.
@@ -142,38 +137,56 @@ impl HttpClient {
         body: Bytes,
         within: Duration,
     ) -> Result<HttpAnswer, HttpError> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(format!("http://{to}{path}"))
-            .body(Full::new(body))
-            .map_err(|error| HttpError::Request { reason: error.to_string() })?;
-        if let Some(token) = &self.token {
-            request.headers_mut().insert("x-consul-token", token.clone());
+        let mut connection =
+            self.take_connection(to).map_err(|reason| HttpError::Connect { to, reason })?;
+
+        // The connection's own timeouts are longer, so that this one tells a deadline from a lost connection.
+        let exchange = async {
+            let opened = connection.ensure_open(2 * within).await;
+            opened.map_err(|error| HttpError::Connect { to, reason: format!("{error:#}") })?;
+            let response = connection.send_encoded(method, path, body, 2 * within).await;
+            response.map_err(|error| HttpError::Lost { to, reason: format!("{error:#}") })
+        };
+        let response = timeout(within, exchange).await;
+        let response = response.unwrap_or(Err(HttpError::Deadline { to, within }))?;
+
+        if self.reuses_connections
+            && let Some(pool) = self.pools.lock().get_mut(&to)
+        {
+            pool.idle.push((Instant::now(), connection));
         }
-        tokio::time::timeout(within, self.exchange(to, request))
-            .await
-            .unwrap_or(Err(HttpError::Deadline { to, within }))
+        Ok(HttpAnswer { status: response.status, headers: response.headers, body: response.body })
     }
 
-    async fn exchange(
-        &self,
-        to: SocketAddr,
-        request: Request<Full<Bytes>>,
-    ) -> Result<HttpAnswer, HttpError> {
-        let answer = self.inner.request(request).await.map_err(|error| {
-            let reason = root_cause(&error);
-            if error.is_connect() {
-                HttpError::Connect { to, reason }
-            } else {
-                HttpError::Lost { to, reason }
+    fn take_connection(&self, to: SocketAddr) -> Result<AgentConnection, String> {
+        let mut pools = self.pools.lock();
+        let pool = match pools.entry(to) {
+            Entry::Occupied(pool) => pool.into_mut(),
+            Entry::Vacant(pool) => {
+                pool.insert(ConnectionPool { template: plain_connection(to)?, idle: Vec::new() })
             }
-        })?;
-        let (head, body) = answer.into_parts();
-        let body = Limited::new(body, ANSWER_LEN_MAX)
-            .collect()
-            .await
-            .map_err(|error| HttpError::Lost { to, reason: root_cause(error.as_ref()) })?;
-        Ok(HttpAnswer { status: head.status, headers: head.headers, body: body.to_bytes() })
+        };
+        pool.idle.retain(|(used, _)| used.elapsed() < IDLE_MAX);
+        Ok(pool.idle.pop().map_or_else(|| pool.template.another(), |(_, connection)| connection))
+    }
+}
+
+/// Ignores the environment, whose settings are meant for the user's own agents.
+fn plain_connection(to: SocketAddr) -> Result<AgentConnection, String> {
+    let address = to.to_string();
+    let setting = |flag: &str, _: &str| (flag == "http-addr").then_some(address.as_str());
+    AgentConnection::new(ConnectionConfig {
+        setting: &setting,
+        token: None,
+        token_file: None,
+        query: Vec::new(),
+    })
+    .map_err(|error| error.to_string())
+}
+
+impl fmt::Debug for HttpClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HttpClient").finish_non_exhaustive()
     }
 }
 

@@ -16,10 +16,13 @@ pub mod page;
 mod sample;
 pub mod text;
 mod text_layout;
+mod verdict;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::verdict::{LimitResult, Measurement, Verdict};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct DrillReport {
@@ -38,9 +41,9 @@ pub struct DrillReport {
     pub version: String,
     /// Random seed. The same seed injects the same faults.
     pub seed: u64,
-    /// Whether all limits were met.
-    #[serde(rename = "kept")]
-    pub passed: bool,
+    /// The worst verdict of the limits.
+    #[serde(flatten)]
+    pub verdict: Verdict,
     #[serde(rename = "bounds")]
     pub limits: Vec<LimitResult>,
     /// Figures such as `detection_seconds` or `failed_write`. The suffix is the unit (`seconds`,
@@ -66,6 +69,26 @@ pub struct DrillReport {
     /// The probes, the health of datacenters and the lookups over time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lanes: Vec<StateLane>,
+}
+
+/// The only limit of a drill that has ended without a result.
+pub(crate) const COMPLETION_LIMIT: &str = "the drill runs to its end";
+
+impl DrillReport {
+    /// Adds limits, and updates the verdict.
+    pub fn add_limits(&mut self, limits: impl IntoIterator<Item = LimitResult>) {
+        self.limits.extend(limits);
+        self.verdict = Verdict::of_all(&self.limits);
+    }
+
+    pub fn has_passed(&self) -> bool {
+        self.verdict.is_met()
+    }
+
+    /// Returns how many limits have a verdict.
+    fn count(&self, verdict: Verdict) -> usize {
+        self.limits.iter().filter(|limit| limit.verdict == verdict).count()
+    }
 }
 
 /// What became of the records of a data probe.
@@ -109,17 +132,6 @@ pub enum LaneState {
     Unknown,
 }
 
-/// A limit and the measured value.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LimitResult {
-    /// What was checked.
-    pub what: String,
-    pub limit: String,
-    pub measured: String,
-    #[serde(rename = "kept")]
-    pub met: bool,
-}
-
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct DrillEvent {
     pub at_seconds: f64,
@@ -142,12 +154,21 @@ pub enum EventKind {
 }
 
 /// The duration of a fault.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct FaultSpan {
     pub from_seconds: f64,
     pub to_seconds: f64,
     /// Such as `kill dc2`.
     pub what: String,
+    /// Such as `dropped 12 packets`. Only the faults in an application have this field and the following ones.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub effect: String,
+    /// The containers that the fault has reached.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hit: Vec<String>,
+    /// The other containers of their datacenters, and those without a datacenter, each with the reason.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spared: Vec<String>,
 }
 
 /// The health of a datacenter, as reported by the servers of another one, for a period of time.

@@ -1,13 +1,15 @@
 //! `causeway drill`: runs a test federation, injects faults, and checks limits for the recovery.
 //!
 //! Progress is written to standard error and the report to standard output. The report is also
-//! saved as JSON and as an HTML page. Exit code 0: all limits were met; 1: a limit was exceeded,
-//! or a drill could not be run.
+//! saved as JSON and as an HTML page. Exit code 0: all limits were met; 1: a limit was exceeded
+//! or not tested, or a drill could not be run.
 
 mod against;
 mod application;
 mod compare;
+mod federation;
 mod practice;
+mod unused_flags;
 mod validate;
 
 use std::{
@@ -21,30 +23,21 @@ use std::{
 use anyhow::{Context, bail};
 use cli::{
     CliCommand,
-    api_client::token,
+    api_client::{self, token},
     flags::{self, ArgumentCount, Flag, ParsedArgs},
     interrupt::Interrupt,
 };
 use drills::{
-    application::companion,
-    compose,
+    application::{ApplicationError, companion},
     drill::{
-        random, runner,
-        script::{DrillFault, DrillScript, ScriptContext},
+        random,
+        script::{DrillScript, DrillSource},
         summary::{self, RunMetadata},
     },
-    http_client::HttpClient,
-    processes::{
-        Keep, LaunchConfig, LocalFederation, RelayScope,
-        faults::FaultScope,
-        progress::{ProgressReporter, StderrProgress},
-    },
+    processes::progress::{ProgressReporter, StderrProgress},
     report::{DrillReport, files, text},
 };
-use topology::{
-    Datacenter,
-    plan::{ProxyProgram, TopologyPlan},
-};
+use topology::{Datacenter, plan::TopologyPlan};
 
 use crate::commands::plan_runner;
 
@@ -65,7 +58,7 @@ Usage: causeway drill <drill> [options]
   Starts a test federation with clients that write, read, look up services and
   watch for changes, within and across datacenters. Injects faults, clears them,
   and reports the timeline, the effects on the clients, and whether all limits
-  were met. Exits with 1 if a limit was exceeded.
+  were met. Exits with 1 if a limit was exceeded or could not be tested.
 
       $ causeway drill lose-datacenter
       $ causeway drill split-wan -plan=two-dc -report=friday
@@ -121,9 +114,9 @@ const FLAGS: fn() -> Vec<Flag> = cli::flags! {
         "Monitor the federation of this agent instead of starting one. Can be repeated.",
     "inject=command" => "Shell command that injects a fault, for -against.",
     "clear=command" => "Shell command that clears the fault again.",
-    "compose=file" => "Inject the faults into the running project of this Compose file.",
+    "compose=file" => "Inject the faults into the running project of this Compose file. Can be repeated.",
     "project=name" =>
-        "Name of the Compose project. Environment variable: COMPOSE_PROJECT_NAME.",
+        "Name of the Compose project. Can be repeated. Environment variable: COMPOSE_PROJECT_NAME.",
     "probe=url" =>
         "Address that may fail for at most 10 s: http://, https://, tcp:// or dns://. Can be repeated.",
     "probes=file" => "File with probes to run in addition to the drill's own probes. Can be repeated.",
@@ -162,12 +155,13 @@ fn help(_args: &[String]) -> String {
 }
 
 fn all_flags() -> Vec<Flag> {
-    [FLAGS(), plan_runner::FLAGS()].concat()
+    [FLAGS(), api_client::tls_flags(), plan_runner::FLAGS()].concat()
 }
 
 struct DrillTask {
     name: String,
     text: String,
+    source: DrillSource,
 }
 
 /// Settings that apply to all drills of a command.
@@ -198,10 +192,7 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
         print!("{}", help(&[]));
         return Ok(if args.help { ExitCode::SUCCESS } else { ExitCode::FAILURE });
     }
-    let seed = match args.value("seed") {
-        None => u64::from(std::process::id()),
-        Some(text) => text.parse().with_context(|| format!("-seed={text}"))?,
-    };
+    let seed = seed(&args)?;
     let context = DrillContext {
         args: &args,
         executable,
@@ -210,15 +201,25 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
         format: format(&args)?,
         progress: StderrProgress::new()?,
     };
+    dispatch(&context, &positional).await
+}
+
+/// Runs the form of the command that the arguments select.
+async fn dispatch(context: &DrillContext<'_>, positional: &[&str]) -> anyhow::Result<ExitCode> {
+    let args = context.args;
     let against: Vec<&str> = args.values("against").collect();
-    let expected = match positional.as_slice() {
+    let expected = match positional {
         ["run", ..] if against.is_empty() => ArgumentCount::Two,
         ["run", _] | ["show" | "practice" | "validate", ..] => ArgumentCount::Two,
         _ => ArgumentCount::One,
     };
-    flags::check_argument_count(&flags, expected, &args.positional)?;
-    let is_application = application::is_selected(&args)?;
-    let tasks = match positional.as_slice() {
+    flags::check_argument_count(&all_flags(), expected, &args.positional)?;
+    let is_application = application::is_selected(args)?;
+    unused_flags::warnings(args, is_application)
+        .iter()
+        .for_each(|line| context.progress.step(line));
+
+    let tasks = match positional {
         ["show", name] => {
             print!("{}", embedded_drill(name)?.text);
             return Ok(ExitCode::SUCCESS);
@@ -226,25 +227,42 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
         ["practice", _] if is_application => {
             bail!("for an application, use the drill practise-loss")
         }
-        _ if is_application => return application::run(&context, &positional).await,
+        _ if is_application => return application::run(context, positional).await,
         ["clear"] => bail!("drill clear needs -compose=FILE or -project=NAME"),
-        ["validate", file] => return validate::run(&args, file),
-        ["run"] if !against.is_empty() => return watch(&context, &against).await,
-        ["practice", dc] => return practise(&context, dc, &against).await,
+        ["validate", file] => return validate::run(args, file),
+        ["run"] if !against.is_empty() => {
+            let watch = async |(): &(), _: &str, interrupt: &mut Interrupt| {
+                against::watch(context, &against, interrupt).await.map(Some)
+            };
+            return run_drills(context, &[("against", ())], 1, watch).await;
+        }
+        ["practice", dc] => {
+            let practise = async |(): &(), _: &str, interrupt: &mut Interrupt| {
+                practice::run(context, dc, &against, interrupt).await.map(Some)
+            };
+            return run_drills(context, &[("practice", ())], 1, practise).await;
+        }
         _ if !against.is_empty() => bail!(
             "-against cannot be used with a drill alone: add -inject and -clear, or use causeway drill run -against=URL"
         ),
         ["run", file] => vec![file_task(file)?],
-        ["random"] => vec![random_task(&args, seed)?],
-        ["all"] => embedded_drills(&args)?,
+        ["random"] => vec![random_task(args, context.seed)?],
+        ["all"] => embedded_drills(args)?,
         [name, ..] => vec![embedded_drill(name)?],
         [] => Vec::new(),
     };
     let tasks = Vec::from_iter(tasks.iter().map(|task| (task.name.as_str(), task)));
     let run = async |task: &&DrillTask, name: &str, interrupt: &mut Interrupt| {
-        run_drill(&context, task, name, interrupt).await
+        federation::run_drill(context, task, name, interrupt).await
     };
-    run_drills(&context, &tasks, repetitions(&args)?, run).await
+    run_drills(context, &tasks, repetitions(args)?, run).await
+}
+
+fn seed(args: &ParsedArgs) -> anyhow::Result<u64> {
+    match args.value("seed") {
+        None => Ok(u64::from(std::process::id())),
+        Some(text) => text.parse().with_context(|| format!("-seed={text}")),
+    }
 }
 
 fn read_text(file: &str) -> anyhow::Result<String> {
@@ -253,7 +271,11 @@ fn read_text(file: &str) -> anyhow::Result<String> {
 
 fn file_task(file: &str) -> anyhow::Result<DrillTask> {
     let stem = Path::new(file).file_stem().map(|stem| stem.to_string_lossy().into_owned());
-    Ok(DrillTask { name: stem.unwrap_or_else(|| "drill".to_owned()), text: read_text(file)? })
+    Ok(DrillTask {
+        name: stem.unwrap_or_else(|| "drill".to_owned()),
+        text: read_text(file)?,
+        source: DrillSource::File,
+    })
 }
 
 fn drill_list() -> String {
@@ -281,13 +303,13 @@ fn embedded_drill(name: &str) -> anyhow::Result<DrillTask> {
         let known: Vec<&str> = DrillScript::all_embedded().map(|(name, _)| name).collect();
         bail!("unknown drill {name:?}: use all, random, run FILE, {}", known.join(", "));
     };
-    Ok(DrillTask { name: name.to_owned(), text: text.to_owned() })
+    Ok(DrillTask { name: name.to_owned(), text: text.to_owned(), source: DrillSource::BuiltIn })
 }
 
 fn random_task(args: &ParsedArgs, seed: u64) -> anyhow::Result<DrillTask> {
     let plan = plan_runner::load_plan(args.value("plan"))?;
     let text = random::generate(&plan, seed, random_time(args)?, random::Overlap::Pairs);
-    Ok(DrillTask { name: "random".to_owned(), text })
+    Ok(DrillTask { name: "random".to_owned(), text, source: DrillSource::Random })
 }
 
 fn random_time(args: &ParsedArgs) -> anyhow::Result<Duration> {
@@ -324,7 +346,6 @@ async fn run_drills<T>(
     let mut reports = Vec::new();
     let mut interrupt = Interrupt::listen()?;
     let count = tasks.len() * times;
-    let mut failed = 0;
     let runs = tasks.iter().flat_map(|task| (1..=times).map(move |number| (task, number)));
     for (run, ((drill, task), number)) in runs.enumerate() {
         if count > 1 {
@@ -341,44 +362,53 @@ async fn run_drills<T>(
             }
             Ok(None) => {
                 context.progress.step(&format!("interrupted: no result for {name}"));
-                failed += 1;
+                let report = no_result(context, drill, "it was interrupted".to_owned())?;
+                if context.report_dir.join(&name).exists() || !reports.is_empty() {
+                    files::write(&context.report_dir.join(&name), &report)?;
+                    reports.push((name, report));
+                }
                 break;
             }
-            Err(error) if count == 1 => return Err(error),
             Err(error) => {
+                let report = no_result(context, drill, format!("{error:#}"))?;
+                let written = files::write(&context.report_dir.join(&name), &report);
+                if count == 1 {
+                    return Err(error);
+                }
+                written?;
                 context.progress.step(&format!("{name} could not be run: {error:#}"));
-                failed += 1;
+                reports.push((name, report));
+                // The next fault would come on top of one that is still in place.
+                if matches!(error.downcast_ref(), Some(ApplicationError::Clear { .. })) {
+                    break;
+                }
             }
         }
     }
-    let passed = reports.iter().filter(|(_, report)| report.passed).count();
+
+    let passed = reports.iter().filter(|(_, report)| report.has_passed()).count();
     if count > 1 && !reports.is_empty() {
         let index = files::write_index(&context.report_dir, &reports)?;
         let message = format!("{passed} of {count} drills met all limits: {}", index.display());
         context.progress.step(&message);
     }
-    let all_passed = failed == 0 && passed == reports.len();
-    Ok(if all_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if passed == count { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Monitors an existing federation while its operator injects faults.
-async fn watch(context: &DrillContext<'_>, agents: &[&str]) -> anyhow::Result<ExitCode> {
-    let mut interrupt = Interrupt::listen()?;
-    let report = against::watch(context, agents, &mut interrupt).await?;
-    show(context, &report, "against")?;
-    Ok(if report.passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-/// Practises the loss of a datacenter of an existing federation.
-async fn practise(
+fn no_result(
     context: &DrillContext<'_>,
-    dc: &str,
-    agents: &[&str],
-) -> anyhow::Result<ExitCode> {
-    let mut interrupt = Interrupt::listen()?;
-    let report = practice::run(context, dc, agents, &mut interrupt).await?;
-    show(context, &report, "practice")?;
-    Ok(if report.passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    drill: &str,
+    reason: String,
+) -> anyhow::Result<DrillReport> {
+    let metadata = RunMetadata {
+        drill: drill.to_owned(),
+        about: "No result".to_owned(),
+        began: time::OffsetDateTime::now_utc()
+            .format(&time::format_description::well_known::Rfc3339)?,
+        seed: context.seed,
+        ..RunMetadata::default()
+    };
+    Ok(summary::without_result(metadata, reason))
 }
 
 fn show(context: &DrillContext<'_>, report: &DrillReport, name: &str) -> anyhow::Result<()> {
@@ -390,157 +420,6 @@ fn show(context: &DrillContext<'_>, report: &DrillReport, name: &str) -> anyhow:
     let page = files::write(&context.report_dir.join(name), report)?;
     context.progress.step(&format!("report: {}", page.display()));
     Ok(())
-}
-
-/// Starts a federation, runs a drill on it and stops it. Returns `None` if interrupted.
-async fn run_drill(
-    context: &DrillContext<'_>,
-    task: &DrillTask,
-    name: &str,
-    interrupt: &mut Interrupt,
-) -> anyhow::Result<Option<DrillReport>> {
-    let args = context.args;
-    let drill = || format!("drill {}", task.name);
-    let (plan_name, plan, script) = parse_for_plan(args, task)?;
-    let mut config = plan_runner::run_config(args, plan.clone(), context.executable.clone());
-    config.seed = context.seed as u32;
-    config.relayed = relayed(&script, &plan);
-    // Files of an earlier drill would be mistaken for those of this one.
-    config.dir = config.dir.map(|dir| dir.join(name));
-    if let Some(dir) = config.dir.as_ref().filter(|dir| dir.exists()) {
-        bail!("{} exists from an earlier drill: remove it, or use another -dir", dir.display());
-    }
-    check(&script, &config).with_context(drill)?;
-    let metadata = RunMetadata {
-        drill: script.name.clone(),
-        about: script.about.clone(),
-        plan: plan_name,
-        environment: describe_plan(&plan),
-        began: config.now.format(&time::format_description::well_known::Rfc3339)?,
-        seed: context.seed,
-    };
-    let mut federation = if args.is_set("containers") {
-        start_containers(context, &script, config).await?
-    } else {
-        LocalFederation::start(config)?
-    };
-    context.progress.step(&federation.summary());
-    let http = HttpClient::new();
-    let outcome = tokio::select! {
-        biased;
-        () = interrupt.wait() => Ok(None),
-        history = runner::run(&script, &mut federation, &http, &context.progress) => {
-            let report = history.map(|it| Some(summary::report(metadata, &it)));
-            report.map_err(anyhow::Error::from)
-        }
-    };
-    context.progress.step("stopping the federation");
-    let stopped =
-        plan_runner::stop(federation, files_to_keep(args, &outcome), &context.progress).await;
-    // If the drill failed, its error also explains errors while stopping.
-    let report = outcome?;
-    if let Err(error) = stopped {
-        context.progress.step(&format!("could not stop everything: {error:#}"));
-    }
-    Ok(report)
-}
-
-/// Returns the name of the plan on which a drill runs, the plan, and the parsed drill.
-fn parse_for_plan(
-    args: &ParsedArgs,
-    task: &DrillTask,
-) -> anyhow::Result<(String, TopologyPlan, DrillScript)> {
-    let drill = || format!("drill {}", task.name);
-    let plan_name = match args.value("plan") {
-        Some(name) => name.to_owned(),
-        None => DrillScript::plan_of(&task.text).with_context(drill)?,
-    };
-    let mut plan = plan_runner::load_with_proxies(Some(&plan_name), args)?;
-    DrillScript::adapt_plan(&task.text, &mut plan).with_context(drill)?;
-    let dc = target_datacenter(args, &plan)?;
-    let script = DrillScript::parse(&task.name, &task.text, ScriptContext::of_plan(&plan, &dc));
-    let script = script.with_context(drill)?;
-    Ok((plan_name, plan, script))
-}
-
-/// Checks that the machine and the plan support the drill, before anything is started.
-fn check(script: &DrillScript, config: &LaunchConfig) -> anyhow::Result<()> {
-    for fault in script.faults() {
-        (fault.kind().check)(config).map_err(anyhow::Error::msg)?;
-    }
-    let upgrades = |fault: &DrillFault| fault.kind().scope == FaultScope::EachOutdatedNode;
-    if config.earlier.is_some() && !script.faults().any(upgrades) {
-        bail!("-from needs a drill that upgrades nodes: use {UPGRADE_DRILL}");
-    }
-    Ok(())
-}
-
-async fn start_containers(
-    context: &DrillContext<'_>,
-    script: &DrillScript,
-    config: LaunchConfig,
-) -> anyhow::Result<LocalFederation> {
-    let LaunchConfig { plan, binary, seed, now, .. } = config;
-    let processes_only = ["dir", "plain", "from"];
-    if let Some(flag) = processes_only.iter().find(|flag| context.args.value(flag).is_some()) {
-        bail!("-containers and -{flag} cannot be used together");
-    }
-    if let Some(kind) = script.faults().map(DrillFault::kind).find(|it| it.needs_processes) {
-        bail!("drill {}: {kind} is not supported with -containers", script.name);
-    }
-    if plan.has_callers {
-        bail!("drill {}: callers are not supported with -containers", script.name);
-    }
-    if script.faults().any(|it| it.is_partial() && it.is_within_datacenter()) {
-        bail!("drill {}: links between containers of a datacenter can only be cut", script.name);
-    }
-    context.progress.step("creating containers");
-    let relayed = relayed_between_containers(script, &plan);
-    Ok(compose::start(plan, binary, seed, relayed, now).await?)
-}
-
-/// Returns which packets must pass a relay to inject the faults of a drill.
-fn relayed(script: &DrillScript, plan: &TopologyPlan) -> RelayScope {
-    let links = || script.faults().filter(|it| matches!(it, DrillFault::Link { .. }));
-    match RelayScope::of_plan(plan) {
-        _ if links().any(DrillFault::is_within_datacenter) => RelayScope::All,
-        RelayScope::Off if links().next().is_some() => RelayScope::Wan,
-        planned => planned,
-    }
-}
-
-/// Same for containers, whose links can be cut without a relay.
-fn relayed_between_containers(script: &DrillScript, plan: &TopologyPlan) -> RelayScope {
-    if script.faults().any(DrillFault::is_partial) || !plan.links.is_unimpaired() {
-        RelayScope::Wan
-    } else {
-        RelayScope::Off
-    }
-}
-
-fn describe_plan(plan: &TopologyPlan) -> String {
-    let names: Vec<&str> = plan.datacenters.iter().map(|site| site.name.as_str()).collect();
-    let sum = |of: fn(&topology::plan::PlannedDatacenter) -> u16| {
-        plan.datacenters.iter().map(of).sum::<u16>()
-    };
-    let proxies =
-        if plan.mesh.program == ProxyProgram::Envoy { " The proxies are Envoy." } else { "" };
-    format!(
-        "{} with {} servers and {} client agents.{proxies}",
-        names.join(", "),
-        sum(|site| site.servers),
-        sum(|site| site.clients)
-    )
-}
-
-/// Keeps the files if requested, or if they are needed to investigate a failure.
-fn files_to_keep(args: &ParsedArgs, outcome: &anyhow::Result<Option<DrillReport>>) -> Keep {
-    let succeeded = match outcome {
-        Ok(None) => true,
-        Ok(Some(report)) => report.passed,
-        Err(_) => false,
-    };
-    if args.is_set("keep") || !succeeded { Keep::Files } else { Keep::Nothing }
 }
 
 /// Returns the target datacenter of a drill.
@@ -571,7 +450,7 @@ fn format(args: &ParsedArgs) -> anyhow::Result<ReportFormat> {
 mod tests {
     use super::*;
 
-    fn line(args: &str) -> ParsedArgs {
+    pub(super) fn line(args: &str) -> ParsedArgs {
         let args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
         flags::parse_interspersed(&FLAGS(), ArgumentCount::One, &args).unwrap()
     }
@@ -583,38 +462,6 @@ mod tests {
         assert_eq!(about("").unwrap(), "dc2");
         assert_eq!(about("-dc=dc3").unwrap(), "dc3");
         assert!(about("-dc=dc9").is_err());
-    }
-
-    #[test]
-    fn packets_are_relayed_only_where_links_are_faulty() {
-        let plan = plan_runner::load_plan(None).unwrap();
-        let ways = |name: &str| {
-            let scene = ScriptContext::of_plan(&plan, &plan.datacenters[1].name);
-            let script =
-                DrillScript::parse(name, DrillScript::embedded(name).unwrap(), scene).unwrap();
-            (relayed(&script, &plan), relayed_between_containers(&script, &plan))
-        };
-        assert_eq!(ways("lose-datacenter"), (RelayScope::Off, RelayScope::Off));
-        assert_eq!(ways("split-wan"), (RelayScope::Wan, RelayScope::Off));
-        assert_eq!(ways("slow-wan"), (RelayScope::Wan, RelayScope::Wan));
-        assert_eq!(ways("split-datacenter"), (RelayScope::All, RelayScope::Off));
-    }
-
-    #[test]
-    fn an_upgrade_needs_an_earlier_version() {
-        let plan = plan_runner::load_plan(Some("two-dc")).unwrap();
-        let checked = |drill: &str, args: &str| {
-            let context = ScriptContext::of_plan(&plan, &plan.datacenters[1].name);
-            let script = DrillScript::embedded(drill).unwrap();
-            let script = DrillScript::parse(drill, script, context).unwrap();
-            let config = plan_runner::run_config(&line(args), plan.clone(), PathBuf::new());
-            check(&script, &config).map_err(|error| error.to_string())
-        };
-        assert_eq!(checked(UPGRADE_DRILL, "-from=old"), Ok(()));
-        assert!(checked(UPGRADE_DRILL, "").unwrap_err().contains("-from=PATH"));
-        assert!(checked("lose-leader", "-from=old").unwrap_err().contains(UPGRADE_DRILL));
-        let args = flags::parse(&FLAGS(), ArgumentCount::None, &[]).unwrap();
-        assert!(embedded_drills(&args).unwrap().iter().all(|task| task.name != UPGRADE_DRILL));
     }
 
     #[test]

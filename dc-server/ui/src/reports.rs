@@ -11,7 +11,7 @@ use axum::{
     response::IntoResponse,
 };
 use drills::report::{
-    DrillReport,
+    DrillReport, Verdict,
     compare::{Comparison, LimitOutcome, compare},
     files, page,
 };
@@ -98,8 +98,13 @@ fn complete(html: String) -> Response<Body> {
     (headers, html).into_response()
 }
 
-fn result(met: bool) -> Markup {
-    if met { badge("passing", "pass") } else { badge("critical", "FAIL") }
+fn result(verdict: Verdict) -> Markup {
+    let class = match verdict {
+        Verdict::Met => "passing",
+        Verdict::NotTested => "warning",
+        Verdict::Exceeded => "critical",
+    };
+    badge(class, verdict.label())
 }
 
 fn list(cx: &Context<'_>, reports: &[DrillReport], notice: Option<&str>) -> Markup {
@@ -113,7 +118,7 @@ fn list(cx: &Context<'_>, reports: &[DrillReport], notice: Option<&str>) -> Mark
                     ("Compare", &|report| html! {
                         input type="checkbox" name="compare" value=(id(report)) aria-label={ "Compare " (id(report)) };
                     }),
-                    ("Result", &|report| html! { (result(report.passed)) }),
+                    ("Result", &|report| html! { (result(report.verdict)) }),
                     ("Drill", &|report| html! { a href=(cx.page("drills").with("report", &id(report))) { (report.drill) } }),
                     ("Plan", &|report| html! { (report.plan) }),
                     ("Started", &|report| html! { (started(report)) }),
@@ -135,7 +140,7 @@ fn comparison(
     let outcome = |outcome: &Option<LimitOutcome>| {
         html! {
             @match outcome {
-                Some(outcome) => { (result(outcome.met)) " " (outcome.measured) },
+                Some(outcome) => { (result(outcome.verdict)) " " (outcome.measured) },
                 None => "not checked",
             }
         }

@@ -2,5 +2,6 @@
 
 mod applications;
 mod mesh;
+mod production;
 mod runs;
 mod topology_runs;

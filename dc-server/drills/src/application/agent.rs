@@ -3,15 +3,17 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use answers::{OpenEnum, agent::AgentSelf, drain::DrainStatus};
+use bytes::Bytes;
+use hyper::Method;
 use serde::de::DeserializeOwned;
 use topology::{Datacenter, NodeRole, drain::DrainState, site::SITE_TAG};
 
 use super::{
     origin::Origin,
     probe::quote,
-    request::{HttpRequest, NetworkRequest},
+    request::{HttpRequest, NetworkRequest, Reply},
 };
-use crate::drill::history::AgentEndpoint;
+use crate::{drill::history::AgentEndpoint, http_client::HttpClient};
 
 /// Longer than the deadline of the agent itself, whose error says more.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(12);
@@ -22,9 +24,15 @@ pub(super) struct AgentApi {
     pub(super) origin: Origin,
     /// As seen from the origin.
     pub(super) address: SocketAddr,
-    /// Only used within the agent's own container, so its certificate is not verified.
-    pub(super) is_tls: bool,
-    pub(super) token: Option<String>,
+    pub(super) access: AgentAccess,
+}
+
+#[derive(Debug, Clone)]
+pub(super) enum AgentAccess {
+    /// From this machine, with the user's token and certificates.
+    Direct(HttpClient),
+    /// From within the agent's own container, so its certificate is not verified.
+    Companion { is_tls: bool, token: Option<String> },
 }
 
 #[derive(Debug, Clone)]
@@ -55,7 +63,7 @@ impl From<AgentError> for String {
 impl AgentApi {
     /// Asks the agent who it is.
     pub(super) async fn identify(self) -> Result<Agent, AgentError> {
-        let text = self.call("GET", "/v1/agent/self", ANSWER_TIMEOUT).await?;
+        let text = self.call(Method::GET, "/v1/agent/self", ANSWER_TIMEOUT).await?;
         let answer = serde_json::from_str(&text)
             .ok()
             .filter(|it: &AgentSelf| it.config.causeway_version.is_some());
@@ -85,13 +93,13 @@ impl AgentApi {
         path: &str,
         within: Duration,
     ) -> Result<T, String> {
-        let text = self.call("GET", path, within).await?;
+        let text = self.call(Method::GET, path, within).await?;
         serde_json::from_str(&text).map_err(|error| format!("invalid response to {path}: {error}"))
     }
 
     /// Returns the body of the response.
     pub(super) async fn put(&self, path: &str) -> Result<String, String> {
-        Ok(self.call("PUT", path, ANSWER_TIMEOUT).await?)
+        Ok(self.call(Method::PUT, path, ANSWER_TIMEOUT).await?)
     }
 
     /// Returns the state of the last drain of a datacenter; `returned` if it never had one.
@@ -104,17 +112,31 @@ impl AgentApi {
         Ok(drain.map_or(OpenEnum::Known(DrainState::Returned), |drain| drain.state))
     }
 
-    async fn call(&self, method: &str, path: &str, within: Duration) -> Result<String, AgentError> {
-        let scheme = if self.is_tls { "https" } else { "http" };
-        let token = self.token.iter().map(|token| ("x-consul-token".to_owned(), token.clone()));
-        let request = HttpRequest {
-            method: method.to_owned(),
-            url: format!("{scheme}://{}{path}", self.address),
-            headers: token.collect(),
-            body: String::new(),
-            skips_verification: true,
+    async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        within: Duration,
+    ) -> Result<String, AgentError> {
+        let reply = match &self.access {
+            AgentAccess::Direct(http) => {
+                let answer = http.send(self.address, method, path, Bytes::new(), within).await;
+                let answer = answer.map_err(|error| error.to_string())?;
+                Reply { status: Some(answer.status.as_u16()), text: answer.text() }
+            }
+            AgentAccess::Companion { is_tls, token } => {
+                let scheme = if *is_tls { "https" } else { "http" };
+                let token = token.iter().map(|token| ("x-consul-token".to_owned(), token.clone()));
+                let request = HttpRequest {
+                    method: method.to_string(),
+                    url: format!("{scheme}://{}{path}", self.address),
+                    headers: token.collect(),
+                    body: String::new(),
+                    skips_verification: true,
+                };
+                self.origin.send(&NetworkRequest::Http(request), within).await?
+            }
         };
-        let reply = self.origin.send(&NetworkRequest::Http(request), within).await?;
         match reply.status {
             Some(200..=299) => Ok(reply.text),
             Some(403) => Err(AgentError::Denied(quote(&reply.text))),

@@ -19,10 +19,11 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use tokio::sync::mpsc;
 
 use self::shaper::{ImpairedRoute, Shaper};
-use super::request::{NetworkRequest, Reply};
+use super::request::NetworkRequest;
 
 /// Orders that have been read, but not begun.
 const QUEUE_LEN: usize = 64;
@@ -34,9 +35,12 @@ enum Order {
     Send(NetworkRequest, Duration),
     /// Replaces all impairments. Even an empty list fails if the kernel cannot impair packets.
     Impair(Vec<ImpairedRoute>),
+    /// Returns the packets that were dropped or delayed since the last such order.
+    TakeCounts,
 }
 
-type OrderResult = Result<Reply, String>;
+/// The type of the value depends on the order.
+type OrderResult = Result<Value, String>;
 
 /// Follows the orders on standard input until it ends.
 pub async fn serve() -> io::Result<()> {
@@ -58,13 +62,15 @@ pub async fn serve() -> io::Result<()> {
         let Some(line) = line else { return Ok(()) };
         let (id, order): (u64, Order) = serde_json::from_str(&line?)?;
         match order {
-            Order::Ping => answer(id, &Ok(Reply::default())),
+            Order::Ping => answer(id, &Ok(())),
             Order::Send(request, within) => {
                 tokio::spawn(async move { answer(id, &request.send(within).await) });
             }
             Order::Impair(routes) => {
-                let result = impair(&mut shaper, &routes).map(|()| Reply::default());
-                answer(id, &result.map_err(|error| error.to_string()));
+                answer(id, &impair(&mut shaper, &routes).map_err(|error| error.to_string()));
+            }
+            Order::TakeCounts => {
+                answer(id, &Ok(shaper.as_mut().map(Shaper::take_counts).unwrap_or_default()));
             }
         }
     }
@@ -77,7 +83,7 @@ fn impair(shaper: &mut Option<Shaper>, routes: &[ImpairedRoute]) -> io::Result<(
     }
 }
 
-fn answer(id: u64, result: &OrderResult) {
+fn answer(id: u64, result: &Result<impl Serialize, String>) {
     let line = serde_json::json!([id, result]).to_string();
     // If the drill is gone, the input ends, too.
     let _ = writeln!(io::stdout().lock(), "{line}");

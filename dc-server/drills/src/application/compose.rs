@@ -1,116 +1,151 @@
-//! Injects faults into a running Compose project of the user, with nothing but the command `docker`.
+//! Injects faults into the running Compose projects of the user, with the command `docker`.
 //!
 //! ```text
 //!   container, discovery, members    what runs where
 //!   actions                          what a fault means for these containers
 //!   journal, lock                    how to undo it, also after a crash
-//!   injection                        doing and undoing it
+//!   injection, startup               doing and undoing it
+//!   inspection                       checking that it stays in place, and counting its packets
 //! ```
 //!
-//! The containers of the project are only stopped, paused and started, and never removed or created.
+//! The containers of the projects are only stopped, paused and started, and never removed or created.
 
 mod actions;
 mod container;
 mod discovery;
 mod injection;
+mod inspection;
 mod journal;
 mod lock;
 mod members;
+#[cfg(test)]
+pub(super) mod sample;
+mod startup;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::Duration,
 };
 
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use tokio::time::Instant;
 
 use self::{
     actions::Action,
     injection::ActiveFault,
+    inspection::attach_companions,
     journal::JournalEntry,
-    lock::LockedProject,
-    members::{DATACENTER_LABEL, Member},
+    lock::LockedProjects,
+    members::{CompanionNeed, DATACENTER_LABEL, Member},
 };
 use super::{
     ApplicationError,
-    companion::{
-        connection::{CompanionConnection, CompanionRole},
-        image::CompanionImage,
-    },
-    origin::Origin,
+    companion::{connection::CompanionConnection, image::CompanionImage},
+    origin::{Origin, Place},
     prober::PlacedProbe,
-    target::{ApplicationLayout, FaultTarget, TargetEvent},
+    target::{ApplicationLayout, ClearedFault, FaultTarget, Obstacle, TargetEvent},
 };
 use crate::{drill::script::DrillFault, processes::progress::ProgressReporter};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 pub struct ComposeConfig<'a> {
-    /// The Compose file or its directory; `None`: only the name selects the project.
-    pub file: Option<&'a Path>,
-    pub project: Option<&'a str>,
+    /// Compose files or their directories.
+    pub files: Vec<&'a Path>,
+    /// If there are any, each file must have one of them.
+    pub projects: Vec<&'a str>,
     /// This program.
     pub executable: &'a Path,
     pub token: Option<String>,
-    /// Whether the project is only looked at.
+    /// Whether the projects are only looked at.
     pub is_dry_run: bool,
     pub progress: &'a dyn ProgressReporter,
 }
 
 impl ComposeConfig<'_> {
-    async fn project(&self) -> Result<String, ApplicationError> {
-        match self.file {
-            Some(file) => container::find_project(file, self.project).await,
-            None => Ok(self.project.unwrap_or_default().to_owned()),
+    /// Returns the names of all projects, sorted. There is at least one.
+    async fn find_projects(&self) -> Result<Vec<String>, ApplicationError> {
+        let mut all = BTreeSet::from_iter(self.projects.iter().map(|name| (*name).to_owned()));
+        for file in &self.files {
+            match container::find_projects(file).await?.as_slice() {
+                found if found.iter().any(|name| self.projects.contains(&name.as_str())) => {}
+                [only] if self.projects.is_empty() => _ = all.insert(only.clone()),
+                found => {
+                    return Err(ApplicationError::Project(format!(
+                        "{}: choose among its projects with -project, which can be repeated: {}",
+                        file.display(),
+                        found.join(", ")
+                    )));
+                }
+            }
         }
+        if all.is_empty() {
+            return Err(ApplicationError::Project("-compose or -project needs a value".to_owned()));
+        }
+        Ok(all.into_iter().collect())
     }
+}
+
+/// Returns the flags that select these projects.
+fn project_flags(projects: &[String]) -> String {
+    Vec::from_iter(projects.iter().map(|name| format!("-project={name}"))).join(" ")
 }
 
 #[derive(Debug)]
 pub struct ComposeTarget {
-    project: String,
+    projects: Vec<String>,
     image: CompanionImage,
-    lock: Option<CompanionConnection>,
+    token: Option<String>,
+    locks: Vec<CompanionConnection>,
     members: Vec<Member>,
     layout: ApplicationLayout,
     active: BTreeMap<usize, ActiveFault>,
+    /// What the containers have done since the last call of `inspect`.
+    events: Vec<TargetEvent>,
 }
 
 impl ComposeTarget {
-    /// Locks the project, clears the faults of a crashed drill, and finds the datacenters.
+    /// Locks the projects, clears the faults of a crashed drill, and finds the datacenters.
     pub async fn open(config: &ComposeConfig<'_>) -> Result<Self, ApplicationError> {
-        let project = config.project().await?;
-        if container::of_project(&project).await?.is_empty() {
-            let text = format!(
-                "Docker has no container of the project {project:?}: run docker-compose up -d"
-            );
-            return Err(ApplicationError::Project(text));
+        let projects = config.find_projects().await?;
+        for project in &projects {
+            if container::of_project(project).await?.is_empty() {
+                let text = format!(
+                    "Docker has no container of the project {project:?}: run docker-compose up -d"
+                );
+                return Err(ApplicationError::Project(text));
+            }
         }
-        let locked = LockedProject::open(project, config).await?;
+        let locked = LockedProjects::open(projects, config).await?;
+        locked.not_returned.iter().for_each(|line| config.progress.step(line));
         Self::discover(locked, config).await
     }
 
     /// Only clears the faults of a crashed drill. Returns whether there were any.
     pub async fn clear_leftovers(config: &ComposeConfig<'_>) -> Result<bool, ApplicationError> {
-        let locked = LockedProject::open(config.project().await?, config).await?;
+        let locked = LockedProjects::open(config.find_projects().await?, config).await?;
         let had_faults = locked.had_faults;
-        if !locked.entries.is_empty() {
+        let not_returned = locked.not_returned.join("\n");
+        if locked.entries.is_empty() {
+            join_all(locked.locks.iter().map(CompanionConnection::stop)).await;
+        } else {
             Self::discover(locked, config).await?.close().await;
-        } else if let Some(lock) = locked.lock {
-            lock.stop().await;
         }
-        Ok(had_faults)
+        if not_returned.is_empty() {
+            Ok(had_faults)
+        } else {
+            Err(ApplicationError::Project(not_returned))
+        }
     }
 
     /// Finds the members, and lets their agents undo the remaining entries.
     async fn discover(
-        locked: LockedProject,
+        locked: LockedProjects,
         config: &ComposeConfig<'_>,
     ) -> Result<Self, ApplicationError> {
-        let LockedProject { project, image, lock, entries, had_faults } = locked;
+        let LockedProjects { projects, image, locks, entries, had_faults, .. } = locked;
         let remains = |entry: &JournalEntry, reason: String| ApplicationError::Clear {
             fault: format!("\"{}\" of an earlier drill", entry.fault),
             reason,
@@ -118,17 +153,26 @@ impl ComposeTarget {
         let started_by =
             Instant::now() + if had_faults { discovery::START_TIME } else { Duration::ZERO };
         let found =
-            discovery::discover(&project, &image, config.token.as_deref(), started_by).await;
+            discovery::discover(&projects, &image, config.token.as_deref(), started_by).await;
         let found = match (found, entries.first()) {
             (Err(error), Some(entry)) => return Err(remains(entry, error.to_string())),
             (found, _) => found?,
         };
-        let layout = found.layout(&project);
-        let target =
-            Self { project, image, lock, members: found.members, layout, active: BTreeMap::new() };
+
+        let target = Self {
+            layout: found.layout(&projects),
+            projects,
+            image,
+            token: config.token.clone(),
+            locks,
+            members: found.members,
+            active: BTreeMap::new(),
+            events: Vec::new(),
+        };
+        let report = |line: &str| config.progress.step(line);
         for entry in entries {
-            target.undo(&entry).await.map_err(|reason| remains(&entry, reason))?;
-            config.progress.step(&entry.cleared_message());
+            target.undo(&entry, &report).await.map_err(|reason| remains(&entry, reason))?;
+            report(&entry.cleared_message());
         }
         Ok(target)
     }
@@ -141,64 +185,21 @@ impl ComposeTarget {
         Err(ApplicationError::Project(format!(
             "no container of {} has a datacenter: give your services the label {DATACENTER_LABEL}, \
              and apply it with docker-compose up -d",
-            self.project
+            self.layout.name
         )))
     }
 
-    /// Removes the companions and the lock.
+    /// Removes the companions and the locks.
     pub async fn close(self) {
         let companions = self.members.iter().filter_map(|it| it.origin.companion.swap(None));
         join_all(companions.map(async |companion| companion.stop().await)).await;
-        if let Some(lock) = self.lock {
-            lock.stop().await;
-        }
+        join_all(self.locks.iter().map(CompanionConnection::stop)).await;
     }
 
-    /// Reads the state of the containers. A restarted one gets a new companion, and all get their routes.
-    async fn refresh(&mut self) -> Result<Vec<TargetEvent>, ApplicationError> {
-        let ids = Vec::from_iter(self.members.iter().map(|member| member.id().to_owned()));
-        let mut events = Vec::new();
-        let mut restarted = Vec::new();
-        for (index, now) in container::inspect(&ids).await?.into_iter().enumerate() {
-            let member = &mut self.members[index];
-            let before = std::mem::replace(&mut member.container, now);
-            let now = &member.container;
-            member.was_healthy |= now.health() == Some("healthy");
-            let what = if now.is_running() && now.state.started_at != before.state.started_at {
-                restarted.push(index);
-                "restarted".to_owned()
-            } else if before.is_running() && !now.is_running() {
-                format!("exited with code {}", now.state.exit_code)
-            } else {
-                continue;
-            };
-            if !member.origin.is_down.load(Ordering::Relaxed) {
-                events.push(TargetEvent { who: member.name.clone(), what });
-            }
-        }
-        let attached = restarted.iter().map(|index| &self.members[*index]).map(async |member| {
-            let Some(old) = member.origin.companion.load_full() else { return Ok(()) };
-            let role = if old.can_impair {
-                member.link_role()
-            } else {
-                CompanionRole::Requests(member.id())
-            };
-            attach(member, &self.image, role).await.map_err(|reason| (member, reason))
-        });
-        for (member, reason) in join_all(attached).await.into_iter().filter_map(Result::err) {
-            // A container that has exited again gets its companion after the next start.
-            let now = container::inspect(&[member.id().to_owned()]).await?;
-            let is_same = |it: &container::Container| {
-                it.state.started_at == member.container.state.started_at
-            };
-            if now.iter().any(|it| it.is_running() && is_same(it)) {
-                return Err(ApplicationError::FaultEnded(reason));
-            }
-        }
-        if !restarted.is_empty() {
-            self.set_routes().await.map_err(ApplicationError::FaultEnded)?;
-        }
-        Ok(events)
+    /// Returns the index of the member that is an origin.
+    fn index_of(&self, origin: &Origin) -> Option<usize> {
+        let Origin::Container(container) = origin else { return None };
+        self.members.iter().position(|member| Arc::ptr_eq(container, &member.origin))
     }
 }
 
@@ -207,7 +208,7 @@ impl FaultTarget for ComposeTarget {
         &self.layout
     }
 
-    fn describe(&self, fault: &DrillFault) -> Result<String, String> {
+    fn describe(&self, fault: &DrillFault) -> Result<String, Obstacle> {
         let text = Action::of(fault, &self.members, &BTreeMap::new())?.describe(&self.members);
         let inventory = members::inventory(&self.members);
         let has_choice = |dc| inventory.get(dc).is_some_and(|names| names.servers.len() > 1);
@@ -220,17 +221,16 @@ impl FaultTarget for ComposeTarget {
         })
     }
 
-    /// A datacenter stands for its first container, preferably one without an agent.
-    fn origin(&self, from: &str) -> Result<Origin, String> {
-        let is_named =
-            |it: &&Member| it.name == from || it.container.service() == from || it.label() == from;
-        let is_there = |it: &&Member| it.place.as_ref().is_some_and(|place| place.as_str() == from);
-        let first = self.members.iter().filter(is_there).min_by_key(|it| it.process.is_some());
-        let member = first.or_else(|| self.members.iter().find(is_named)).ok_or_else(|| {
-            let all = members::names(&self.members, &Vec::from_iter(0..self.members.len()));
-            format!("{from:?} is neither a datacenter nor one of the running containers {all}")
-        })?;
-        Ok(Origin::Container(member.origin.clone()))
+    fn place(&self, from: &str) -> Result<Place, String> {
+        members::find(&self.members, from).map(Member::to_place)
+    }
+
+    fn stand_ins(&self, place: &Place) -> Vec<Place> {
+        let Some(index) = self.index_of(&place.origin) else { return Vec::new() };
+        members::stand_ins(&self.members, &self.members[index])
+            .into_iter()
+            .map(Member::to_place)
+            .collect()
     }
 
     async fn prepare(
@@ -239,42 +239,44 @@ impl FaultTarget for ComposeTarget {
         probes: &[PlacedProbe],
     ) -> Result<(), ApplicationError> {
         self.refresh().await?;
-        let mut senders: BTreeMap<usize, &DrillFault> = BTreeMap::new();
+        self.events.clear();
+        // An earlier drill of the same command may just have restarted containers.
+        self.layout.started_by =
+            self.layout.started_by.max(discovery::start_deadline(&self.members));
+
         for fault in faults {
             let Ok(Action::Impair(impairment)) = Action::of(fault, &self.members, &BTreeMap::new())
             else {
                 continue;
             };
-            senders.extend(impairment.senders().map(|index| (index, *fault)));
             // Any server may be the leader by then.
-            for selector in fault.selectors().filter(|it| it.selection.depends_on_leader()) {
-                let is_there = |it: &usize| self.members[*it].place.as_ref() == Some(&selector.dc);
-                senders
-                    .extend((0..self.members.len()).filter(is_there).map(|index| (index, *fault)));
+            let may_send = |member: &Member| {
+                let mut selectors = fault.selectors().filter(|it| it.selection.depends_on_leader());
+                selectors.any(|selector| member.place.as_ref() == Some(&selector.dc))
+            };
+            let possible = (0..self.members.len()).filter(|index| may_send(&self.members[*index]));
+            for index in Vec::from_iter(impairment.senders().chain(possible)) {
+                self.members[index].require(CompanionNeed::Links);
             }
         }
-        let prepared = self.members.iter().enumerate().map(async |(index, member)| {
-            let companion = member.origin.companion.load_full();
-            let is_origin = |placed: &&PlacedProbe| {
-                matches!(&placed.origin, Origin::Container(it) if Arc::ptr_eq(it, &member.origin))
-            };
-            let probe = probes.iter().filter(is_origin).find(|it| it.probe.uses_network());
-            match (senders.get(&index), probe) {
-                (Some(fault), _) if !companion.as_ref().is_some_and(|it| it.can_impair) => {
-                    let attached = attach(member, &self.image, member.link_role()).await;
-                    attached.map_err(|reason| ApplicationError::Inject {
-                        fault: fault.to_string(),
-                        reason: format!("{reason}. Faults in links need /dev/net/tun, NET_ADMIN and NET_RAW from Docker"),
-                    })
-                }
-                (_, Some(placed)) if companion.is_none() => {
-                    let attached = attach(member, &self.image, CompanionRole::Requests(member.id())).await;
-                    attached.map_err(|reason| ApplicationError::Probe { probe: placed.probe.name.clone(), reason })
-                }
-                _ => Ok(()),
+        for origin in probes.iter().flat_map(PlacedProbe::network_origins) {
+            if let Some(index) = self.index_of(origin) {
+                self.members[index].require(CompanionNeed::Requests);
             }
-        });
-        try_join_all(prepared).await.map(drop)
+        }
+        attach_companions(&mut self.members, &self.image)
+            .await
+            .map(drop)
+            .map_err(ApplicationError::Project)
+    }
+
+    async fn locate(&mut self) -> Result<(), ApplicationError> {
+        self.refresh().await?;
+        let deadline = discovery::start_deadline(&self.members);
+        discovery::find_agents(&mut self.members, &self.image, self.token.as_deref(), deadline)
+            .await?;
+        self.layout.members = Some(members::inventory(&self.members));
+        Ok(())
     }
 
     async fn inject(
@@ -286,53 +288,57 @@ impl FaultTarget for ComposeTarget {
         result.map_err(|reason| ApplicationError::Inject { fault: fault.to_string(), reason })
     }
 
-    async fn clear(&mut self, number: usize) -> Result<(), ApplicationError> {
-        let Some(fault) = self.active.remove(&number) else { return Ok(()) };
-        self.revert(&fault).await.map_err(|reason| ApplicationError::Clear {
-            fault: fault.what,
-            reason: format!(
-                "{reason}. Try again with causeway drill clear -project={}",
-                self.project
-            ),
-        })
+    async fn clear(
+        &mut self,
+        number: usize,
+        report: &dyn Fn(&str),
+    ) -> Result<ClearedFault, ApplicationError> {
+        self.count_packets().await;
+        let Some(active) = self.active.remove(&number) else { return Ok(ClearedFault::default()) };
+        let evidence = Some(self.evidence(&active));
+        let overhead =
+            self.revert(&active, report).await.map_err(|reason| ApplicationError::Clear {
+                fault: active.fault.to_string(),
+                reason: format!(
+                    "{reason}. Try again with causeway drill clear {}",
+                    project_flags(&self.projects)
+                ),
+            })?;
+        Ok(ClearedFault { evidence, overhead })
     }
 
     async fn inspect(&mut self) -> Result<Vec<TargetEvent>, ApplicationError> {
-        let events = self.refresh().await?;
+        self.refresh().await?;
+        // An agent without a label that has just started may belong to the datacenter of a fault.
+        if self.members.iter().any(|it| {
+            it.container.is_running()
+                && it.has_run
+                && !it.container.state.paused
+                && !it.is_examined
+                && it.place.is_none()
+        }) {
+            self.locate().await?;
+        }
         self.check_faults().map_err(ApplicationError::FaultEnded)?;
-        Ok(events)
+        Ok(std::mem::take(&mut self.events))
     }
 
     fn not_recovered(&self) -> Vec<String> {
-        let problems =
-            self.members.iter().filter(|it| it.place.is_some() && it.should_run).filter_map(
-                |member| {
-                    let Member { name, container, was_healthy, .. } = member;
-                    match container.health() {
-                        _ if !container.is_running() => Some(format!("{name} is not running")),
-                        Some(health) if *was_healthy && health != "healthy" => {
-                            Some(format!("{name} is {health}"))
-                        }
-                        Some(_) | None => None,
-                    }
-                },
-            );
+        let expected =
+            self.members.iter().enumerate().filter(|(_, it)| it.place.is_some() && it.should_run);
+        let problems = expected.filter_map(|(index, Member { container, was_healthy, .. })| {
+            let state = match container.health() {
+                _ if !container.is_running() => "not running",
+                Some(health) if *was_healthy && health != "healthy" => health,
+                Some(_) | None => return None,
+            };
+            Some(format!("{} is {state}", members::title(&self.members, index)))
+        });
         problems.collect()
     }
-}
 
-/// Gives a member a new companion.
-async fn attach(
-    member: &Member,
-    image: &CompanionImage,
-    role: CompanionRole<'_>,
-) -> Result<(), String> {
-    let error = |reason: String| format!("cannot start a companion for {}: {reason}", member.name);
-    let companion =
-        CompanionConnection::start(image, role).await.map_err(|it| error(it.to_string()))?;
-    if companion.can_impair {
-        companion.impair(Vec::new()).await.map_err(error)?;
+    async fn not_returned(&self) -> Vec<String> {
+        let expected = self.members.iter().filter(|it| it.place.is_some() && it.should_run);
+        startup::not_returned(&self.projects, &Vec::from_iter(expected.map(Member::id))).await
     }
-    member.origin.companion.store(Some(Arc::new(companion)));
-    Ok(())
 }

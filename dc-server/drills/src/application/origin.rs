@@ -1,6 +1,8 @@
 //! The place from which a probe or an observer acts: this machine, or a container.
 
 use std::{
+    collections::BTreeSet,
+    fmt,
     process::Stdio,
     sync::{
         Arc,
@@ -11,6 +13,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use tokio::{process::Command, time::timeout};
+use topology::Datacenter;
 
 use super::{
     companion::connection::CompanionConnection,
@@ -20,13 +23,48 @@ use super::{
 use crate::processes::containers::ENGINE;
 
 #[derive(Debug, Clone)]
-pub enum Origin {
+pub(super) enum Origin {
     Host,
     Container(Arc<ContainerOrigin>),
 }
 
+/// An origin, and the datacenter in which it stands.
+#[derive(Debug, Clone)]
+pub struct Place {
+    pub(super) origin: Origin,
+    pub(super) dc: Option<Datacenter>,
+}
+
+/// What the active faults have taken away, beside stopped containers.
 #[derive(Debug, Default)]
-pub struct ContainerOrigin {
+pub(super) struct Loss {
+    pub(super) datacenters: BTreeSet<Datacenter>,
+    /// Whether links between containers are cut. A place without a datacenter still reaches both sides, so it cannot show
+    /// what the surviving side has.
+    pub(super) is_cut: bool,
+}
+
+impl Place {
+    pub(super) const HOST: Self = Self { origin: Origin::Host, dc: None };
+
+    pub(super) fn survives(&self, loss: &Loss) -> bool {
+        let is_left = self.dc.as_ref().map_or(!loss.is_cut, |dc| !loss.datacenters.contains(dc));
+        is_left && !self.origin.is_down()
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.origin, &self.dc) {
+            (Origin::Host, _) => write!(f, "the host"),
+            (Origin::Container(container), None) => write!(f, "{}", container.name),
+            (Origin::Container(container), Some(dc)) => write!(f, "{}.{dc}", container.name),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ContainerOrigin {
     pub(super) id: String,
     pub(super) name: String,
     /// Whether the drill has stopped or frozen the container.

@@ -31,6 +31,7 @@ const COMMAND_TIMES: (Duration, Duration) = (Duration::from_secs(1), Duration::f
 const INTERVALS: RangeInclusive<Duration> = Duration::from_millis(50)..=Duration::from_secs(10);
 const TIMEOUTS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(60);
 const OUTAGES: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(600);
+const RECONCILE_TIMES: RangeInclusive<Duration> = Duration::ZERO..=Duration::from_secs(3600);
 
 /// A probe has recovered when it has not failed for this long, and for this many attempts. A balancer that still sends
 /// every third request to a lost datacenter has not recovered.
@@ -41,7 +42,8 @@ const CALM_ATTEMPTS: u32 = 10;
 const QUOTE_LEN_MAX: usize = 200;
 
 const PROBE_KEYS: [&str; 5] = ["name", "from", "interval", "timeout", "outage_max"];
-const DATA_KEYS: [&str; 5] = ["write", "list", "lost_max", "missing_max", "duplicates_max"];
+const DATA_KEYS: [&str; 6] =
+    ["write", "list", "lost_max", "missing_max", "duplicates_max", "reconcile"];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Probe {
@@ -59,6 +61,10 @@ pub struct Probe {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DataProbe {
     pub list: ProbeCheck,
+    /// Datacenters or containers from which to list, as written; empty for the probe's own place.
+    pub list_from: Vec<String>,
+    /// How long the application gets after a fault, before the last list; `None`: it depends on the fault.
+    pub reconcile: Option<Duration>,
     /// Whether listing removes the records, as from a queue.
     pub consumes: bool,
     pub lost_max: u16,
@@ -152,18 +158,12 @@ impl Probe {
     pub(super) fn calm(&self) -> Duration {
         CALM_MIN.max(self.interval * CALM_ATTEMPTS).max(self.timeout)
     }
-
-    /// Tells whether the probe sends requests, rather than only running commands.
-    pub(super) fn uses_network(&self) -> bool {
-        let mut checks = self.data.iter().map(|data| &data.list).chain([&self.check]);
-        checks.any(|check| matches!(check.action, ProbeAction::Network(_)))
-    }
 }
 
 impl DataProbe {
     /// Returns the write, and the rest.
     fn parse(section: &DocumentSection<'_, '_>) -> Result<(ProbeCheck, Self), DocumentError> {
-        section.check_keys(&[PROBE_KEYS, DATA_KEYS].concat())?;
+        section.check_keys(&[&PROBE_KEYS[..], &DATA_KEYS].concat())?;
         let part = |key| {
             let missing = "is missing: a data probe needs write = { … } and list = { … }";
             section.section(key)?.ok_or_else(|| section.error(key, missing))
@@ -176,7 +176,9 @@ impl DataProbe {
         let count = |key| section.count(key, 0..=u16::MAX);
         let lost_max = count("lost_max")?.unwrap_or(0);
         let data = Self {
-            list: ProbeCheck::parse(&list, &["consumes"])?,
+            list: ProbeCheck::parse(&list, &["consumes", "from"])?,
+            list_from: list.texts("from")?.into_iter().map(str::to_owned).collect(),
+            reconcile: section.duration("reconcile", RECONCILE_TIMES)?,
             consumes: list.flag("consumes")?,
             lost_max,
             missing_max: count("missing_max")?.unwrap_or(lost_max),
@@ -221,6 +223,11 @@ impl ProbeCheck {
         };
         let text = section.optional_text("text")?.map(str::to_owned);
         Ok(Self { action, status: section.count("status", 100..=599)?, text })
+    }
+
+    /// Tells whether it sends a request, rather than running a command.
+    pub(super) fn uses_network(&self) -> bool {
+        matches!(self.action, ProbeAction::Network(_))
     }
 
     /// Returns the check with the number of a record in place of its placeholders.

@@ -12,18 +12,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    origin::Origin,
+    lister::Lister,
+    origin::{Origin, Place},
     outage::{self, Attempt, AttemptResult, Outage},
     probe::{Probe, ProbeCheck, quote},
-    records::{self, LIST_DELAY, Listing, RecordCounts, SERIES_LEN},
+    records::{self, LIST_DELAY, SERIES_LEN},
 };
-
-/// Minimum timeout of a list, which is much longer than other replies.
-const LIST_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// How often a list is tried, and the pause in between.
-const LIST_TRIES: usize = 3;
-const LIST_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a probe must work before the first fault.
 const WARM_UP: Duration = Duration::from_secs(3);
@@ -31,41 +25,65 @@ const WARM_UP: Duration = Duration::from_secs(3);
 /// A probe in one of its places.
 #[derive(Debug, Clone)]
 pub struct PlacedProbe {
+    /// Its name ends with the place.
     pub(super) probe: Probe,
+    /// The name that it shares with the same probe in other places.
+    pub(super) definition: String,
     pub(super) origin: Origin,
+    /// For a data probe: where it usually lists the records, and then the stand-ins.
+    pub(super) list_places: Vec<Place>,
+}
+
+impl PlacedProbe {
+    /// Returns the origins from which it sends requests.
+    pub(super) fn network_origins(&self) -> impl Iterator<Item = &Origin> {
+        let lists_by_request =
+            self.probe.data.as_ref().is_some_and(|data| data.list.uses_network());
+        let listing =
+            self.list_places.iter().filter(move |_| lists_by_request).map(|place| &place.origin);
+        listing.chain(self.probe.check.uses_network().then_some(&self.origin))
+    }
 }
 
 #[derive(Debug)]
 pub(super) struct Prober {
     pub(super) probe: Probe,
+    pub(super) definition: String,
     pub(super) origin: Origin,
+    /// `None` unless it is a data probe.
+    pub(super) lister: Option<Lister>,
     start: Instant,
     /// Sorted by their start.
     attempts: Mutex<Vec<Attempt>>,
-    /// The records that a list which consumes them has returned so far.
-    consumed: Mutex<RecordCounts>,
 }
 
 impl Prober {
     pub(super) fn new(placed: PlacedProbe, start: Instant) -> Self {
-        let PlacedProbe { probe, origin } = placed;
-        Self { probe, origin, start, attempts: Mutex::default(), consumed: Mutex::default() }
+        let PlacedProbe { probe, definition, origin, list_places } = placed;
+        let lister =
+            probe.data.clone().map(|data| Lister::new(data, list_places, probe.timeout, start));
+        Self { probe, definition, origin, lister, start, attempts: Mutex::default() }
     }
 
     /// Finds an unused series for a data probe, and shows with its last number that a written record is listed once.
     /// Returns the first number.
-    pub(super) async fn reserve_series(&self, taken: &[u32], random: u64) -> Result<u32, String> {
-        let listed = self.list().await.counts?;
+    pub(super) async fn reserve_series(
+        &self,
+        lister: &Lister,
+        taken: &[u32],
+        random: u64,
+    ) -> Result<u32, String> {
+        let listed = lister.list().await?;
         let series = records::unused_series(listed.into_keys().chain(taken.to_vec()), random);
         let series =
             series.ok_or("all numbers are in use: delete the records of earlier drills")?;
-        let record = series + SERIES_LEN - 1;
+        let record = records::test_record(series);
         let written = self.execute(&self.probe.check.with_record(record), self.probe.timeout).await;
         let reply = written.map_err(|reason| format!("write: {reason}"))?;
-        let mut count = self.list().await.counts?.remove(&record);
+        let mut count = lister.list().await?.remove(&record);
         if count.is_none() {
             sleep(LIST_DELAY).await;
-            count = self.list().await.counts?.remove(&record);
+            count = lister.list().await?.remove(&record);
         }
         match count {
             Some(1) => Ok(series),
@@ -113,27 +131,6 @@ impl Prober {
 
     async fn execute(&self, check: &ProbeCheck, within: Duration) -> Result<String, String> {
         check.accept(self.origin.perform(&check.action, within).await?)
-    }
-
-    /// Lists the records of a data probe.
-    pub(super) async fn list(&self) -> Listing {
-        let mut listing = Listing { start: self.start.elapsed(), counts: Ok(RecordCounts::new()) };
-        let Some(data) = &self.probe.data else { return listing };
-        for _ in 0..LIST_TRIES {
-            match self.execute(&data.list, self.probe.timeout.max(LIST_TIMEOUT)).await {
-                Ok(text) if data.consumes => {
-                    let mut consumed = self.consumed.lock();
-                    for (record, count) in records::count(&text) {
-                        *consumed.entry(record).or_default() += count;
-                    }
-                    return Listing { counts: Ok(consumed.clone()), ..listing };
-                }
-                Ok(text) => return Listing { counts: Ok(records::count(&text)), ..listing },
-                Err(reason) => listing.counts = Err(format!("list: {reason}")),
-            }
-            sleep(LIST_PAUSE).await;
-        }
-        listing
     }
 
     pub(super) fn calm_since(&self, since: Duration) -> Option<Duration> {

@@ -1,7 +1,7 @@
 //! Faults on machines that Docker does not run: one program of the user injects them, and another one clears them.
 //!
-//! Both get the fault in environment variables. The drill cannot see whether they have done their work, except in the
-//! health that the servers report.
+//! Both get the fault in environment variables. The drill only knows that a fault has arrived if the probes or the agents
+//! notice it, or if the first program says so in a line that begins with [`DONE_PREFIX`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,18 +14,23 @@ use topology::Datacenter;
 
 use super::{
     ApplicationError,
-    agent::AgentApi,
-    origin::{self, Origin},
+    agent::{AgentAccess, AgentApi},
+    evidence::{FaultEvidence, ObservedEffect},
+    origin::{self, Origin, Place},
+    probe::quote,
     prober::PlacedProbe,
-    target::{ApplicationLayout, FaultTarget, TargetEvent},
+    target::{ApplicationLayout, ClearedFault, FaultTarget, Obstacle, TargetEvent},
 };
 use crate::{
     drill::script::{DrillFault, NodeSelector},
+    http_client::HttpClient,
     processes::faults::FaultScope,
 };
 
 /// Long enough to start virtual machines.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(600);
+
+const DONE_PREFIX: &str = "done:";
 
 /// Commands for `sh`.
 #[derive(Debug, Clone)]
@@ -38,22 +43,23 @@ pub struct ProgramCommands {
 pub struct FaultPrograms {
     commands: ProgramCommands,
     layout: ApplicationLayout,
-    active: BTreeMap<usize, DrillFault>,
+    /// Each with what the program has reported.
+    active: BTreeMap<usize, (DrillFault, Option<String>)>,
 }
 
 impl FaultPrograms {
     /// Asks the agents for the datacenters.
     pub async fn connect(
+        http: &HttpClient,
         addresses: &[SocketAddr],
-        token: Option<String>,
         commands: ProgramCommands,
     ) -> Result<Self, ApplicationError> {
         let mut agents = Vec::new();
         let mut datacenters = BTreeSet::new();
         for address in addresses {
             let error = |reason| ApplicationError::Agent { agent: format!("at {address}"), reason };
-            let token = token.clone();
-            let api = AgentApi { origin: Origin::Host, address: *address, is_tls: false, token };
+            let access = AgentAccess::Direct(http.clone());
+            let api = AgentApi { origin: Origin::Host, address: *address, access };
             let known: Vec<Datacenter> = api.get("/v1/catalog/datacenters").await.map_err(error)?;
             let agent = api.identify().await.map_err(|it| error(it.to_string()))?;
             datacenters.extend(known.into_iter().chain([agent.endpoint.dc.clone()]));
@@ -69,6 +75,7 @@ impl FaultPrograms {
             members: None,
             agents,
             notes: Vec::new(),
+            warnings: Vec::new(),
             started_by: Instant::now(),
         };
         Ok(Self { commands, layout, active: BTreeMap::new() })
@@ -91,10 +98,10 @@ fn variables(fault: &DrillFault) -> Vec<(&'static str, String)> {
     variables
 }
 
-async fn run(script: &str, fault: &DrillFault) -> Result<(), String> {
+async fn run(script: &str, fault: &DrillFault) -> Result<String, String> {
     let mut command = Command::new("sh");
     command.args(["-c", script]).envs(variables(fault));
-    origin::run(&mut command, PROGRAM_TIMEOUT).await.map(drop)
+    origin::run(&mut command, PROGRAM_TIMEOUT).await
 }
 
 impl FaultTarget for FaultPrograms {
@@ -102,9 +109,9 @@ impl FaultTarget for FaultPrograms {
         &self.layout
     }
 
-    fn describe(&self, fault: &DrillFault) -> Result<String, String> {
+    fn describe(&self, fault: &DrillFault) -> Result<String, Obstacle> {
         if fault.kind().scope == FaultScope::Federation {
-            return Err("it only exists in a test federation".to_owned());
+            return Err(Obstacle::DoesNotApply("it only exists in a test federation".to_owned()));
         }
         let variables =
             variables(fault).into_iter().map(|(name, value)| format!("{name}={value:?}"));
@@ -112,8 +119,12 @@ impl FaultTarget for FaultPrograms {
         Ok(format!("run {inject}, and later {clear}, with {}", Vec::from_iter(variables).join(" ")))
     }
 
-    fn origin(&self, _from: &str) -> Result<Origin, String> {
+    fn place(&self, _from: &str) -> Result<Place, String> {
         Err("it needs -compose. To probe from another machine, use a command with ssh".to_owned())
+    }
+
+    fn stand_ins(&self, _: &Place) -> Vec<Place> {
+        Vec::new()
     }
 
     async fn prepare(
@@ -124,24 +135,48 @@ impl FaultTarget for FaultPrograms {
         Ok(())
     }
 
+    async fn locate(&mut self) -> Result<(), ApplicationError> {
+        Ok(())
+    }
+
     async fn inject(
         &mut self,
         number: usize,
         fault: &DrillFault,
     ) -> Result<BTreeSet<String>, ApplicationError> {
-        self.active.insert(number, fault.clone());
+        self.active.insert(number, (fault.clone(), None));
         let result = run(&self.commands.inject, fault).await;
-        result.map_err(|reason| ApplicationError::Inject { fault: fault.to_string(), reason })?;
+        let output = result
+            .map_err(|reason| ApplicationError::Inject { fault: fault.to_string(), reason })?;
+
+        let done = output.lines().find(|line| line.starts_with(DONE_PREFIX));
+        self.active.insert(
+            number,
+            (fault.clone(), done.map(|line| format!("-inject printed \"{}\"", quote(line)))),
+        );
         Ok(BTreeSet::new())
     }
 
-    async fn clear(&mut self, number: usize) -> Result<(), ApplicationError> {
-        let Some(fault) = self.active.remove(&number) else { return Ok(()) };
+    async fn clear(
+        &mut self,
+        number: usize,
+        _: &dyn Fn(&str),
+    ) -> Result<ClearedFault, ApplicationError> {
+        let Some((fault, done)) = self.active.remove(&number) else {
+            return Ok(ClearedFault::default());
+        };
+        let start = Instant::now();
         let result = run(&self.commands.clear, &fault).await;
         result.map_err(|reason| ApplicationError::Clear {
             fault: fault.to_string(),
             reason: format!("{reason}. The fault may still be in place"),
-        })
+        })?;
+        let evidence = FaultEvidence {
+            hit: Vec::new(),
+            spared: Vec::new(),
+            effect: ObservedEffect::Indirect(done),
+        };
+        Ok(ClearedFault { evidence: Some(evidence), overhead: start.elapsed() })
     }
 
     async fn inspect(&mut self) -> Result<Vec<TargetEvent>, ApplicationError> {
@@ -149,6 +184,10 @@ impl FaultTarget for FaultPrograms {
     }
 
     fn not_recovered(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    async fn not_returned(&self) -> Vec<String> {
         Vec::new()
     }
 }

@@ -3,8 +3,9 @@
 //! A record is a number of nine digits, which fits into any integer column. The first three digits are a *series* that
 //! the application did not have when the drill began, so the list may contain earlier drills and any other text.
 //!
-//! The records are listed at the end, and also before a lost datacenter returns: what only comes back with it would be
-//! gone if it had burned down.
+//! The records are listed from a surviving side before a lost datacenter returns: what only comes back with it would be
+//! gone if it had burned down. They are listed again when the application has had time to reconcile its copies, because
+//! a former primary only then discards what it acknowledged alone.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,15 +31,23 @@ pub(super) type RecordCounts = BTreeMap<u32, u32>;
 pub(super) struct Listing {
     pub(super) start: Duration,
     /// The records so far, or why they could not be listed.
-    pub(super) counts: Result<RecordCounts, String>,
+    pub(super) counts: Result<RecordCounts, ListError>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+pub(super) enum ListError {
+    /// The application did not answer.
+    Failed(String),
+    /// The drill had no surviving place from which to ask.
+    NoPlace(String),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct RecordAudit {
     pub(super) acknowledged: usize,
-    /// Acknowledged, and not in the last listing.
+    /// Acknowledged, and not in one of the last listings.
     pub(super) lost: Vec<u32>,
-    /// Acknowledged, and not in a listing during a fault, but in the last one.
+    /// Acknowledged, and not in a listing during a fault, but in the last ones.
     pub(super) missing: Vec<u32>,
     pub(super) duplicates: Vec<u32>,
 }
@@ -60,13 +69,19 @@ pub(super) fn unused_series(used: impl Iterator<Item = u32>, random: u64) -> Opt
     candidates.into_iter().find(|series| !used.contains(series)).map(|series| series * SERIES_LEN)
 }
 
-/// Compares the writes with the listings during faults, and with the last one.
-pub(super) fn audit(attempts: &[Attempt], during: &[Listing], last: &RecordCounts) -> RecordAudit {
+/// Returns the number that is written before the first fault: the last one of a series.
+pub(super) fn test_record(series: u32) -> u32 {
+    series + SERIES_LEN - 1
+}
+
+/// Compares the writes with the listings during faults, and with the last ones. Failed listings are left out.
+pub(super) fn audit(attempts: &[Attempt], during: &[Listing], last: &[Listing]) -> RecordAudit {
     let mut audit = RecordAudit::default();
     let during = || during.iter().filter_map(|it| Some((it.start, it.counts.as_ref().ok()?)));
+    let last = || last.iter().filter_map(|listing| listing.counts.as_ref().ok());
     for attempt in attempts {
         let Some(record) = attempt.record else { continue };
-        let mut all = during().map(|(_, counts)| counts).chain([last]);
+        let mut all = during().map(|(_, counts)| counts).chain(last());
         if all.any(|counts| counts.get(&record) > Some(&1)) {
             audit.duplicates.push(record);
         }
@@ -75,7 +90,7 @@ pub(super) fn audit(attempts: &[Attempt], during: &[Listing], last: &RecordCount
         }
         audit.acknowledged += 1;
         let mut due = during().filter(|(start, _)| attempt.end + LIST_DELAY <= *start);
-        if !last.contains_key(&record) {
+        if last().any(|counts| !counts.contains_key(&record)) {
             audit.lost.push(record);
         } else if due.any(|(_, counts)| !counts.contains_key(&record)) {
             audit.missing.push(record);
@@ -106,8 +121,10 @@ mod tests {
     use super::*;
     use crate::application::outage::tests::attempts;
 
-    fn listed(offsets: &[u32]) -> RecordCounts {
-        count(&String::from_iter(offsets.iter().map(|it| format!("order-{},", 100_000_000 + it))))
+    fn listed(offsets: &[u32]) -> Listing {
+        let text =
+            String::from_iter(offsets.iter().map(|it| format!("order-{},", 100_000_000 + it)));
+        Listing { start: Duration::from_secs(4), counts: Ok(count(&text)) }
     }
 
     #[test]
@@ -118,9 +135,14 @@ mod tests {
 
     #[test]
     fn a_record_that_only_returns_with_its_datacenter_is_missing() {
-        let during = Listing { start: Duration::from_secs(4), counts: Ok(listed(&[0, 1])) };
-        let audit = audit(&attempts("....."), &[during], &listed(&[0, 1, 2, 3, 4]));
+        let audit = audit(&attempts("....."), &[listed(&[0, 1])], &[listed(&[0, 1, 2, 3, 4])]);
         assert_eq!((audit.missing, audit.lost), (vec![100_000_002], vec![]));
+    }
+
+    #[test]
+    fn a_record_that_only_one_side_has_at_the_end_is_lost() {
+        let audit = audit(&attempts("..."), &[], &[listed(&[0, 1, 2]), listed(&[0, 2])]);
+        assert_eq!(audit.lost, [100_000_001]);
     }
 
     #[test]
@@ -142,7 +164,7 @@ mod tests {
         ) {
             let pattern: String = writes.iter().map(|(is_acknowledged, _)| if *is_acknowledged { '.' } else { 'x' }).collect();
             let stored: Vec<u32> = (0..).zip(&writes).flat_map(|(offset, (_, copies))| vec![offset; *copies]).collect();
-            let audit = audit(&attempts(&pattern), &[], &listed(&stored));
+            let audit = audit(&attempts(&pattern), &[], &[listed(&stored)]);
             for (record, (is_acknowledged, copies)) in (100_000_000..).zip(writes) {
                 prop_assert_eq!(audit.lost.contains(&record), is_acknowledged && copies == 0);
                 prop_assert_eq!(audit.duplicates.contains(&record), copies > 1);

@@ -1,7 +1,7 @@
 //! Runs a drill on an application.
 //!
 //! ```text
-//!   probes work ─▶ [ break | run | expect | hold, list, clear, recover ]... ─▶ probes stop ─▶ list
+//!   probes work ─▶ [ break | run | expect | hold, list, clear, recover ]... ─▶ reconcile ─▶ probes stop ─▶ list
 //! ```
 //!
 //! A fault is *held* until every probe works again, or has failed for twice its limit. Otherwise the end of the fault would
@@ -10,9 +10,14 @@
 //! Ctrl-C is only noticed while the runner waits, so it never leaves a change of the faults half done.
 
 mod hold;
+mod terminal;
 mod warm_up;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::future::join_all;
 use tokio::{
@@ -22,6 +27,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use topology::Datacenter;
 
+use self::terminal::Terminal;
 use super::{
     ApplicationError,
     observer::Observer,
@@ -29,12 +35,12 @@ use super::{
     records::{LIST_DELAY, Listing},
     steps::ApplicationDrill,
     summary::{ApplicationHistory, ProbeHistory},
-    target::{FaultTarget, TargetEvent},
+    target::{ClearedFault, FaultTarget, TargetEvent},
 };
 use crate::{
     drill::{
         forecast::{self, ForecastTarget},
-        history::{DrillHistory, InjectedFault, RecordedForecast},
+        history::{DrillHistory, InjectedFault, RecordedForecast, timed_line},
         script::{DrillFault, DrillStep, Flapping, NodeSelection, NodeSelector},
     },
     processes::{
@@ -59,6 +65,7 @@ struct Runner<'a, T> {
     drill: &'a ApplicationDrill,
     target: &'a mut T,
     context: &'a RunContext<'a>,
+    terminal: &'a Terminal<'a>,
     start: Instant,
     inspected: Instant,
     probers: Vec<Arc<Prober>>,
@@ -72,6 +79,10 @@ struct Runner<'a, T> {
     /// By their index in the history.
     active: Vec<(usize, &'a DrillFault)>,
     history: DrillHistory,
+    /// By the index of the fault in the history.
+    cleared: BTreeMap<usize, ClearedFault>,
+    /// When the last fault was completely undone.
+    restored_at: Duration,
     events: Vec<(Duration, TargetEvent)>,
     notes: Vec<String>,
 }
@@ -82,14 +93,17 @@ pub async fn run<T: FaultTarget>(
     target: &mut T,
     context: &RunContext<'_>,
 ) -> Result<ApplicationHistory, ApplicationError> {
+    context.progress.step(&timed_line(None, Duration::ZERO, "preparing the faults and the probes"));
     target.prepare(&Vec::from_iter(drill.script.faults()), &drill.probes).await?;
     let start = Instant::now();
     let layout = target.layout().clone();
-    let left_out = drill.left_out.iter().map(|line| format!("Left out: {line}"));
+    let terminal = Terminal::new(context.progress, start);
+    let left_out = drill.optional_steps.iter().map(|line| format!("Left out: {line}"));
     let mut runner = Runner {
         drill,
         target,
         context,
+        terminal: &terminal,
         start,
         inspected: start,
         probers: drill.probes.iter().map(|it| Arc::new(Prober::new(it.clone(), start))).collect(),
@@ -98,23 +112,27 @@ pub async fn run<T: FaultTarget>(
         healthy: Vec::new(),
         drained: BTreeSet::new(),
         active: Vec::new(),
-        history: DrillHistory { datacenters: layout.datacenters, ..DrillHistory::default() },
+        history: DrillHistory {
+            datacenters: layout.datacenters,
+            skipped_steps: drill.untested_steps.clone(),
+            ..DrillHistory::default()
+        },
+        cleared: BTreeMap::new(),
+        restored_at: Duration::ZERO,
         events: Vec::new(),
         notes: layout.notes.into_iter().chain(left_out).collect(),
     };
     let mut tasks = JoinSet::new();
     let stop = CancellationToken::new();
-    let measured_from = match runner.run_steps(&mut tasks, &stop).await {
+    let probers = runner.probers.clone();
+    let result = tokio::select! {
+        biased;
+        result = runner.run_steps(&mut tasks, &stop) => result,
+        never = terminal.follow(&probers) => match never {},
+    };
+    let measured_from = match result {
         Ok(measured_from) => measured_from,
-        Err(error) => {
-            return match runner.clear(|_| true).await {
-                Ok(()) => Err(error),
-                Err(worse) => {
-                    context.progress.step(&error.to_string());
-                    Err(worse)
-                }
-            };
-        }
+        Err(error) => return Err(runner.abort(error).await),
     };
     stop.cancel();
     tasks.join_all().await;
@@ -142,6 +160,8 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
         }
         self.recover(None).await?;
         self.await_return().await?;
+        self.await_reconciliation().await?;
+        self.confirm_recovery().await?;
         Ok(measured_from)
     }
 
@@ -149,21 +169,30 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
         let ended = self.start.elapsed();
         let seen = self.observer.stop().await;
         if self.probers.iter().any(|prober| prober.probe.data.is_some()) {
-            self.context.progress.step("listing the records");
+            self.terminal.report("listing the records");
             sleep(LIST_DELAY).await;
         }
         let probes =
             self.probers.iter().zip(self.listings).map(async |(prober, during)| ProbeHistory {
                 probe: prober.probe.clone(),
+                definition: prober.definition.clone(),
                 attempts: prober.attempts_since(measured_from),
                 during,
-                last: prober.list().await,
+                last: match &prober.lister {
+                    Some(lister) => lister.list_last().await,
+                    None => Vec::new(),
+                },
             });
         let observations = seen.health;
         let lookups = seen.lookups;
         ApplicationHistory {
             probes: join_all(probes).await,
             causeway: DrillHistory { observations, lookups, ended, ..self.history },
+            evidence: self
+                .cleared
+                .into_iter()
+                .filter_map(|(index, it)| Some((index, it.evidence?)))
+                .collect(),
             measured_from,
             events: self.events,
             warnings: self.drill.warnings.clone(),
@@ -172,6 +201,7 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
     }
 
     async fn inject(&mut self, fault: &'a DrillFault) -> Result<(), ApplicationError> {
+        self.target.locate().await?;
         if fault.kind().scope == FaultScope::EachNode {
             return self.restart_each(fault).await;
         }
@@ -182,7 +212,7 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
         };
         for _ in 1..*times {
             self.run_for("link down", *down).await?;
-            self.target.clear(index).await?;
+            self.undo(index).await?;
             self.run_for("link up", *up).await?;
             self.target.inject(index, fault).await?;
         }
@@ -221,7 +251,7 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
             started_at,
             ..InjectedFault::default()
         });
-        self.report(&what);
+        self.terminal.report_fault(started_at, &what);
         self.active.push((index, fault));
         let silenced = self.target.inject(index, part).await?;
         self.history.faults[index].injected_at = self.start.elapsed();
@@ -250,13 +280,39 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
         let cleared = Vec::from_iter(self.active.extract_if(.., |(_, fault)| is_selected(fault)));
         let mut result = Ok(());
         for (index, _) in cleared.into_iter().rev() {
-            self.report(&format!("clearing {}", self.history.faults[index].what));
+            self.terminal.report(&format!("clearing {}", self.history.faults[index].what));
             let now = self.start.elapsed();
             forecast::end(&mut self.history.forecasts, now);
             self.history.faults[index].cleared_at = Some(now);
-            result = result.and(self.target.clear(index).await);
+            result = result.and(self.undo(index).await);
         }
         result
+    }
+
+    /// Ends a fault, or one round of a flapping link, and records what it has done.
+    async fn undo(&mut self, index: usize) -> Result<(), ApplicationError> {
+        let terminal = self.terminal;
+        let mut cleared = self.target.clear(index, &|line| terminal.report(line)).await?;
+        self.restored_at = self.start.elapsed();
+
+        let earlier = self.cleared.remove(&index).and_then(|earlier| earlier.evidence);
+        if let Some((evidence, earlier)) = cleared.evidence.as_mut().zip(earlier) {
+            evidence.include(&earlier);
+        }
+        self.cleared.insert(index, cleared);
+        Ok(())
+    }
+
+    /// Clears the faults after an error or Ctrl-C, and says what has not come back. Returns the error to show.
+    async fn abort(&mut self, error: ApplicationError) -> ApplicationError {
+        if let Err(worse) = self.clear(|_| true).await {
+            self.context.progress.step(&error.to_string());
+            return worse;
+        }
+        if !self.history.faults.is_empty() {
+            self.target.not_returned().await.iter().for_each(|line| self.terminal.report(line));
+        }
+        error
     }
 
     /// Asks where lookups will go, if the fault takes one whole datacenter from a settled federation.
@@ -305,7 +361,7 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
             self.probers.iter().filter(|it| it.last_outage().is_some_and(|it| !it.has_ended));
         let failing =
             String::from_iter(failing.map(|prober| format!("  [{} fails]", prober.probe.name)));
-        self.context.progress.live(&self.timed(&format!("{phase}{failing}")));
+        self.terminal.show(&format!("{phase}{failing}"));
         if self.context.interrupt.run_until_cancelled(sleep(time)).await.is_none() {
             return Err(ApplicationError::Interrupted);
         }
@@ -318,23 +374,10 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
     async fn inspect(&mut self) -> Result<(), ApplicationError> {
         let at = self.start.elapsed();
         for event in self.target.inspect().await? {
-            self.report(&format!("{} {}", event.who, event.what));
+            self.terminal.report(&format!("{} {}", event.who, event.what));
             self.events.push((at, event));
         }
         self.inspected = Instant::now();
         Ok(())
-    }
-
-    fn report(&self, line: &str) {
-        self.context.progress.step(&self.timed(line));
-    }
-
-    /// Puts the time before a line. As in the report, it counts from the first fault.
-    fn timed(&self, line: &str) -> String {
-        let first_fault = self.history.faults.first().map(|fault| fault.started_at);
-        match first_fault.map(|at| self.start.elapsed() - at) {
-            Some(time) => format!("{:>6.1} s  {line}", time.as_secs_f64()),
-            None => format!("{:8}  {line}", ""),
-        }
     }
 }

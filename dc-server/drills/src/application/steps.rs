@@ -1,6 +1,9 @@
-//! Adapts a drill file to an application: places the probes, and leaves out the steps that do not apply.
+//! Adapts a drill file to an application: places the probes, and leaves out the steps that cannot be run.
+//!
+//! A step that the user wrote, or a fault that the drill cannot inject, is then *not tested*, and the drill does not pass. The
+//! other steps of built-in drills are only left out: probes take the place of their clients.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use topology::{
     Datacenter,
@@ -9,14 +12,21 @@ use topology::{
 };
 
 use super::{
-    origin::Origin,
+    origin::{Loss, Origin, Place},
     probe::{Probe, ProbeAction},
     prober::PlacedProbe,
     request::NetworkRequest,
-    target::{ApplicationLayout, FaultTarget},
+    target::{ApplicationLayout, FaultTarget, Obstacle},
 };
-use crate::drill::script::{
-    DrillFault, DrillScript, DrillStep, ExpectedState, KnownNames, NodeSelection, ScriptContext,
+use crate::{
+    drill::{
+        history::SkippedStep,
+        script::{
+            DrillFault, DrillScript, DrillSource, DrillStep, ExpectedState, KnownNames,
+            NodeSelection, NodeSelector, ScriptContext,
+        },
+    },
+    processes::faults::{FaultScope, LookupEffect},
 };
 
 /// A drill that can run on an application.
@@ -31,8 +41,14 @@ pub struct ApplicationDrill {
     pub actions: Vec<String>,
     /// What the probes cannot notice, in sentences.
     pub warnings: Vec<String>,
-    /// The steps of the user that do not apply, each with the reason.
-    pub(super) left_out: Vec<String>,
+    /// The datacenter that a cut takes away, if it is one of the two sides.
+    pub(super) dc: Datacenter,
+    /// Steps that the drill can do without.
+    pub(super) optional_steps: Vec<SkippedStep>,
+    /// Steps without which it does not pass.
+    pub(super) untested_steps: Vec<SkippedStep>,
+    /// Whether the application has nothing to hit for one of the faults.
+    pub lacks_targets: bool,
 }
 
 /// What the user has asked for.
@@ -40,7 +56,7 @@ pub struct ApplicationDrill {
 pub struct DrillRequest<'a> {
     pub name: &'a str,
     pub text: &'a str,
-    pub is_built_in: bool,
+    pub source: DrillSource,
     pub dc: &'a Datacenter,
     /// In addition to the probes of the text.
     pub probes: &'a [Probe],
@@ -108,60 +124,250 @@ impl ApplicationDrill {
         let names = layout.members.as_ref().map_or(KnownNames::Datacenters, KnownNames::Containers);
         let context = ScriptContext { plan: &layout.plan(), dc: request.dc, names };
         let own_probes = Probe::parse_all(request.text)?;
-        let probes = place(own_probes.iter().chain(request.probes), context, target)?;
-        let mut script = match DrillScript::parse(request.name, request.text, context) {
-            Ok(script) if !request.is_built_in => script,
-            Ok(script) if !script.faults().any(names_a_node) => script,
-            Err(error) if !request.is_built_in => return Err(error.into()),
-            Ok(_) | Err(_) => {
-                let reason = "it needs the datacenters or the services of its own plan";
-                return Err(StepsError::DoesNotApply(reason.to_owned()));
-            }
+        let mut drill = Self {
+            script: parse(request, context)?,
+            probes: Vec::new(),
+            hold: request.hold,
+            actions: Vec::new(),
+            warnings: layout.warnings.clone(),
+            dc: request.dc.clone(),
+            optional_steps: Vec::new(),
+            untested_steps: Vec::new(),
+            lacks_targets: false,
         };
-        let mut actions = Vec::new();
-        let mut left_out = Vec::new();
-        let mut has_fault = false;
-        script.steps.retain(|step| {
-            let verdict = match step {
-                DrillStep::Inject(fault) => {
-                    let action = target.describe(fault);
-                    has_fault = action.is_ok();
-                    let action = action.map_err(SkipReason::Other);
-                    action.map(|action| push_new(&mut actions, format!("{fault}: {action}")))
+        drill.select_steps(request.source, target)?;
+
+        drill.probes = drill.place(own_probes.iter().chain(request.probes), context, target)?;
+        let blind_spots =
+            drill.probes.iter().filter_map(|placed| blind_spot(placed, &drill.script, layout));
+        drill.warnings.extend(blind_spots);
+        drill.describe_lists(layout);
+        Ok(drill)
+    }
+
+    /// Says who lists the records during the faults, if the usual place cannot.
+    fn describe_lists(&mut self, layout: &ApplicationLayout) {
+        let is_cut = self.holds_faults()
+            && self
+                .loss(&Vec::from_iter(self.script.faults()), layout)
+                .is_some_and(|loss| loss.is_cut);
+        for PlacedProbe { probe, list_places, .. } in &self.probes {
+            let name = &probe.name;
+            match list_places.as_slice() {
+                [_, stand_ins @ ..] if !stand_ins.is_empty() => {
+                    let stand_ins = Vec::from_iter(stand_ins.iter().map(ToString::to_string)).join(", ");
+                    self.actions.push(format!("also list the records of {name} from {stand_ins}"));
                 }
-                // The expectations of a fault are left out with it.
-                DrillStep::Expect(_) if !has_fault => return false,
-                _ => check(step, layout),
-            };
-            match &verdict {
-                Ok(()) => {}
-                // Probes take the place of the demonstration clients, which the user has not asked for.
-                Err(SkipReason::NeedsClients) if request.is_built_in => {}
-                Err(reason) => push_new(&mut left_out, format!("{step}: {reason}")),
+                [only] if is_cut && only.dc.is_none() => self.actions.push(format!(
+                    "not pass: during a cut, {name} must list its records from within a surviving datacenter. Add from to its list"
+                )),
+                _ => {}
             }
-            verdict.is_ok()
-        });
-        if actions.is_empty() {
-            return Err(StepsError::DoesNotApply(left_out.join("; ")));
         }
-        actions.extend(left_out.iter().map(|line| format!("left out: {line}")));
-        left_out.retain(|_| !request.is_built_in);
-        let warnings =
-            probes.iter().filter_map(|placed| blind_spot(placed, &script, layout)).collect();
-        Ok(Self { script, probes, hold: request.hold, actions, warnings, left_out })
     }
 
     pub fn probe_names(&self) -> Vec<&str> {
         self.probes.iter().map(|placed| placed.probe.name.as_str()).collect()
     }
+
+    /// Tells whether a fault names a datacenter.
+    pub fn targets(&self, dc: &Datacenter) -> bool {
+        self.script.faults().flat_map(DrillFault::selectors).any(|selector| selector.dc == *dc)
+    }
+
+    /// Tells whether a fault lasts until the drill clears it, so that its minimum duration matters.
+    pub fn holds_faults(&self) -> bool {
+        let is_held = |fault: &DrillFault| match fault {
+            DrillFault::Nodes { kind, .. } => {
+                kind.scope != FaultScope::EachNode && kind.clear.is_some()
+            }
+            DrillFault::Link { flapping, .. } => flapping.is_none(),
+        };
+        self.script.faults().any(is_held)
+    }
+
+    /// Returns what these faults take away; `None` if all records stay reachable.
+    pub(super) fn loss(&self, faults: &[&DrillFault], layout: &ApplicationLayout) -> Option<Loss> {
+        let mut loss: Option<Loss> = None;
+        for fault in faults {
+            let is_cut = matches!(fault.kind().name, "link" | "block-applications")
+                && !fault.is_within_datacenter();
+            for selector in self.lost_side(fault) {
+                let loss = loss.get_or_insert_default();
+                // The user's own programs may cut the host off, too.
+                loss.is_cut |= is_cut && layout.members.is_some();
+                if is_cut || selector.selection == NodeSelection::All {
+                    loss.datacenters.insert(selector.dc.clone());
+                }
+            }
+        }
+        loss
+    }
+
+    /// Returns the side whose records a fault makes unreachable, as its loss would. It is empty for other faults.
+    fn lost_side<'a>(&self, fault: &'a DrillFault) -> &'a [NodeSelector] {
+        let is_target = |side: &[NodeSelector]| side.iter().all(|selector| selector.dc == self.dc);
+        match fault {
+            _ if fault.is_partial() => &[],
+            DrillFault::Nodes { kind, .. }
+                if matches!(kind.lookups, LookupEffect::Drain | LookupEffect::Maintenance) =>
+            {
+                &[]
+            }
+            DrillFault::Nodes { nodes, .. } => nodes,
+            DrillFault::Link { from, to, .. } if is_target(to) && !is_target(from) => to,
+            DrillFault::Link { from, .. } => from,
+        }
+    }
+
+    /// Keeps the steps that can be run, and describes all.
+    fn select_steps(
+        &mut self,
+        source: DrillSource,
+        target: &impl FaultTarget,
+    ) -> Result<(), StepsError> {
+        let mut is_fault_skipped = false;
+        let mut is_possible = false;
+        for step in std::mem::take(&mut self.script.steps) {
+            let checked = match &step {
+                DrillStep::Inject(fault) => {
+                    let action = target.describe(fault);
+                    is_fault_skipped = action.is_err();
+                    is_possible |= !matches!(action, Err(Obstacle::DoesNotApply(_)));
+                    self.lacks_targets |= matches!(action, Err(Obstacle::DoesNotApply(_)));
+                    action
+                        .map(|action| push_new(&mut self.actions, format!("{fault}: {action}")))
+                        .map_err(SkipReason::Fault)
+                }
+                // The expectations of a fault are left out with it.
+                DrillStep::Expect(_) if is_fault_skipped => continue,
+                _ => check(&step, target.layout()),
+            };
+            let Err(reason) = checked else {
+                self.script.steps.push(step);
+                continue;
+            };
+            let list = match (source, &reason) {
+                (DrillSource::File, _)
+                | (DrillSource::BuiltIn, SkipReason::Fault(_) | SkipReason::OnlyEvidence(_))
+                | (DrillSource::Random, SkipReason::Fault(Obstacle::CannotInject(_))) => {
+                    &mut self.untested_steps
+                }
+                (_, SkipReason::NeedsClients) => continue,
+                _ => &mut self.optional_steps,
+            };
+            push_new(list, SkippedStep { step: step.to_string(), reason: reason.to_string() });
+        }
+
+        if !is_possible {
+            let all =
+                self.untested_steps.iter().chain(&self.optional_steps).map(ToString::to_string);
+            return Err(StepsError::DoesNotApply(Vec::from_iter(all).join("; ")));
+        }
+        self.actions.extend(self.optional_steps.iter().map(|step| format!("left out: {step}")));
+        self.actions.extend(
+            self.untested_steps
+                .iter()
+                .map(|step| format!("cannot be run, so the drill will not pass: {step}")),
+        );
+        Ok(())
+    }
+
+    /// Returns each probe once for each of its places.
+    fn place<'a>(
+        &self,
+        probes: impl Iterator<Item = &'a Probe>,
+        context: ScriptContext<'_>,
+        target: &impl FaultTarget,
+    ) -> Result<Vec<PlacedProbe>, StepsError> {
+        let lost = self.script.faults().flat_map(|fault| self.lost_side(fault));
+        let endangered = BTreeSet::from_iter(lost.map(|selector| &selector.dc));
+        let mut placed: Vec<PlacedProbe> = Vec::new();
+        for probe in probes {
+            let error = |reason| StepsError::Probe { probe: probe.name.clone(), reason };
+            let mut places = find_places(&probe.from, context, target).map_err(error)?;
+            let list_from = probe.data.as_ref().map_or(&[][..], |data| &data.list_from);
+            let named = find_places(list_from, context, target)
+                .map_err(|reason| error(format!("list.{reason}")))?;
+            if places.is_empty() {
+                places.push((String::new(), Place::HOST));
+            }
+
+            for (from, place) in places {
+                let name = if from.is_empty() {
+                    probe.name.clone()
+                } else {
+                    format!("{} from {from}", probe.name)
+                };
+                if placed.iter().any(|earlier| earlier.probe.name == name) {
+                    return Err(StepsError::Probe {
+                        probe: name,
+                        reason: "it is defined twice".to_owned(),
+                    });
+                }
+                let mut list_places = Vec::from_iter(named.iter().map(|(_, place)| place.clone()));
+                if list_places.is_empty() && probe.data.is_some() {
+                    list_places.push(place.clone());
+                    // A list that consumes its records must not run where the user has not asked for it.
+                    let may_move = probe.data.as_ref().is_some_and(|data| !data.consumes);
+                    if may_move && place.dc.as_ref().is_some_and(|dc| endangered.contains(dc)) {
+                        list_places.extend(target.stand_ins(&place));
+                    }
+                }
+                let definition = probe.name.clone();
+                placed.push(PlacedProbe {
+                    probe: Probe { name, ..probe.clone() },
+                    definition,
+                    origin: place.origin,
+                    list_places,
+                });
+            }
+        }
+        Ok(placed)
+    }
 }
 
-/// Why a step does not apply to an application.
+/// Why a step cannot be run on an application.
 #[derive(derive_more::Display)]
 enum SkipReason {
-    #[display("it needs the clients of a test federation; use a probe")]
+    Fault(Obstacle),
+    #[display("it needs the clients of a test federation; remove the step, and use a probe")]
     NeedsClients,
+    /// Nothing else shows that the user's programs have injected the fault.
+    OnlyEvidence(String),
     Other(String),
+}
+
+fn parse(request: DrillRequest<'_>, context: ScriptContext<'_>) -> Result<DrillScript, StepsError> {
+    let reason = match DrillScript::parse(request.name, request.text, context) {
+        parsed if request.source != DrillSource::BuiltIn => return Ok(parsed?),
+        Ok(script) if !script.faults().any(names_a_node) => return Ok(script),
+        Err(_) if context.plan.datacenters.len() == 1 && request.text.contains("{others}") => {
+            format!(
+                "it needs another datacenter than {}. If each datacenter is a Compose project of its own, repeat -compose or -project",
+                context.dc
+            )
+        }
+        Ok(_) | Err(_) => "it needs the datacenters or the services of its own plan".to_owned(),
+    };
+    Err(StepsError::DoesNotApply(reason))
+}
+
+/// Returns the places that a `from` names, each with its name.
+fn find_places(
+    from: &[String],
+    context: ScriptContext<'_>,
+    target: &impl FaultTarget,
+) -> Result<Vec<(String, Place)>, String> {
+    let names = Vec::from_iter(from.iter().flat_map(|name| context.expand(name)));
+    if names.is_empty() && !from.is_empty() {
+        return Err("from: there is no other datacenter".to_owned());
+    }
+    let find = |name: String| match target.place(&name) {
+        Ok(place) => Ok((name, place)),
+        Err(reason) => Err(format!("from: {reason}")),
+    };
+    names.into_iter().map(find).collect()
 }
 
 /// Says why a probe may pass although a fault has hit the application.
@@ -170,7 +376,7 @@ fn blind_spot(
     script: &DrillScript,
     layout: &ApplicationLayout,
 ) -> Option<String> {
-    let PlacedProbe { probe, origin } = placed;
+    let PlacedProbe { probe, origin, .. } = placed;
     let members = layout.members.as_ref()?;
     let has = |names: &[&str]| script.faults().any(|fault| names.contains(&fault.kind().name));
     let is_tcp = matches!(probe.check.action, ProbeAction::Network(NetworkRequest::Tcp(_)));
@@ -192,7 +398,7 @@ fn blind_spot(
     Some(format!("Note that {} {reason}.", probe.name))
 }
 
-fn push_new(lines: &mut Vec<String>, line: String) {
+fn push_new<T: PartialEq>(lines: &mut Vec<T>, line: T) {
     if !lines.contains(&line) {
         lines.push(line);
     }
@@ -220,37 +426,15 @@ fn check(step: &DrillStep, layout: &ApplicationLayout) -> Result<(), SkipReason>
         return Err(SkipReason::Other(format!("{dc} has no server of Causeway")));
     }
     if layout.agents.iter().all(|agent| agent.endpoint.dc == *dc) {
-        return Err(SkipReason::Other("no other datacenter has an agent".to_owned()));
+        return Err(match layout.members {
+            Some(_) => SkipReason::Other("no other datacenter has an agent".to_owned()),
+            None => SkipReason::OnlyEvidence(
+                "name an agent in another datacenter with -against".to_owned(),
+            ),
+        });
     }
     Ok(())
 }
 
-/// Returns each probe once for each of its places.
-fn place<'a>(
-    probes: impl Iterator<Item = &'a Probe>,
-    context: ScriptContext<'_>,
-    target: &impl FaultTarget,
-) -> Result<Vec<PlacedProbe>, StepsError> {
-    let mut placed: Vec<PlacedProbe> = Vec::new();
-    for probe in probes {
-        let error = |reason| StepsError::Probe { probe: probe.name.clone(), reason };
-        let places: Vec<String> = probe.from.iter().flat_map(|from| context.expand(from)).collect();
-        if probe.from.is_empty() {
-            placed.push(PlacedProbe { probe: probe.clone(), origin: Origin::Host });
-        } else if places.is_empty() {
-            return Err(error("from: there is no other datacenter".to_owned()));
-        }
-        for from in &places {
-            let origin = target.origin(from).map_err(|reason| error(format!("from: {reason}")))?;
-            let name = format!("{} from {from}", probe.name);
-            placed.push(PlacedProbe { probe: Probe { name, ..probe.clone() }, origin });
-        }
-    }
-    for (index, PlacedProbe { probe, .. }) in placed.iter().enumerate() {
-        if placed[..index].iter().any(|earlier| earlier.probe.name == probe.name) {
-            let reason = "it is defined twice".to_owned();
-            return Err(StepsError::Probe { probe: probe.name.clone(), reason });
-        }
-    }
-    Ok(placed)
-}
+#[cfg(test)]
+mod tests;

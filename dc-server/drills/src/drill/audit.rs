@@ -35,6 +35,8 @@ pub struct WriteAudit {
     pub not_linearizable: usize,
     /// Number of shared keys checked.
     pub shared_keys: usize,
+    /// Acknowledged registrations and deregistrations that were compared with the catalog.
+    pub registrations: usize,
     /// Instances whose registration differs from the catalog.
     pub catalog_mismatches: Vec<String>,
     /// Datacenters whose data could not be read.
@@ -177,6 +179,7 @@ fn check_registrations(
             continue;
         };
         // The effect of an unacknowledged change is unknown.
+        audit.registrations += usize::from(change.outcome == OperationOutcome::Done);
         let is_registered = change.kind == OperationKind::Register;
         if change.outcome == OperationOutcome::Done && registered.contains(&**id) != is_registered {
             let (was, is) =

@@ -5,11 +5,15 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use answers::agent::{AgentConfig, AgentSelf};
+use answers::{
+    access::PermissionCheck,
+    agent::{AgentConfig, AgentSelf},
+};
 use api::drill::{KEY_PREFIX, TEST_SERVICE};
 use bytes::Bytes;
 use hyper::Method;
 use serde::Deserialize;
+use serde_json::json;
 use tokio::time::interval;
 use topology::{Datacenter, NodeRole};
 
@@ -101,6 +105,40 @@ async fn get_json<T: for<'a> Deserialize<'a>>(
     read.map_err(|reason| DrillError::ExternalAgent { at, reason })
 }
 
+/// Fails if the clients could not do their work, or if another drill may still be running.
+pub async fn check_access(http: &HttpClient, targets: &DrillTargets) -> Result<(), DrillError> {
+    for agent in &targets.agents {
+        require_permissions(http, agent).await?;
+    }
+    for dc in targets.datacenters() {
+        require_unused(http, targets, &dc).await?;
+    }
+    Ok(())
+}
+
+async fn require_permissions(http: &HttpClient, agent: &AgentEndpoint) -> Result<(), DrillError> {
+    let node = agent.label.rsplit_once('.').map_or("", |(node, _)| node);
+    let needed = [("key", KEY_PREFIX), ("service", TEST_SERVICE), ("session", node)];
+    let questions = needed.map(
+        |(resource, name)| json!({ "Resource": resource, "Segment": name, "Access": "write" }),
+    );
+    let body = Bytes::from(json!(questions).to_string());
+    let answer = http
+        .send(agent.http, Method::POST, "/v1/internal/acl/authorize", body, ANSWER_TIMEOUT)
+        .await;
+
+    // Early versions lack this endpoint. The report then shows the requests that were denied.
+    let checks: Vec<PermissionCheck> = answer.ok().and_then(|it| it.json()).unwrap_or_default();
+    let denied = checks.iter().filter(|check| !check.allow);
+    let denied =
+        Vec::from_iter(denied.map(|it| format!("{}:write on {:?}", it.resource, it.segment)));
+    if denied.is_empty() {
+        Ok(())
+    } else {
+        Err(DrillError::Denied { agent: agent.label.clone(), permissions: denied.join(", ") })
+    }
+}
+
 /// Runs the clients until `end` and returns what they saw. [`remove_test_data`] removes what they
 /// wrote.
 pub async fn observe(
@@ -108,10 +146,7 @@ pub async fn observe(
     targets: &DrillTargets,
     progress: &dyn ProgressReporter,
     end: impl Future<Output = ()>,
-) -> Result<DrillHistory, DrillError> {
-    for dc in targets.datacenters() {
-        require_unused(http, targets, &dc).await?;
-    }
+) -> DrillHistory {
     let workload = DrillWorkload::start(http, targets, REQUEST_INTERVAL, progress);
     let mut tick = interval(PROGRESS_INTERVAL);
     tokio::pin!(end);
@@ -128,7 +163,7 @@ pub async fn observe(
     let ended = workload.start.elapsed().as_secs_f64();
     progress.step(&format!("{ended:>6.1} s  stopping the clients"));
     let history = workload.stop().await;
-    Ok(DrillHistory { final_state: final_state::collect(http, targets).await, ..history })
+    DrillHistory { final_state: final_state::collect(http, targets).await, ..history }
 }
 
 /// Fails if a datacenter has keys of another drill, which may still be running.

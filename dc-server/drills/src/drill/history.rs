@@ -18,6 +18,7 @@ use crate::{
     demo_service::ServiceIdentity,
     drill::{linearizable::RegisterCall, script::CallerLimits, workload::TargetInstance},
     processes::proxies::UpstreamRoute,
+    report::LimitResult,
 };
 
 #[derive(Debug, Clone, Default)]
@@ -27,6 +28,8 @@ pub struct DrillHistory {
     /// Injected faults, in order; empty for an external federation.
     pub faults: Vec<InjectedFault>,
     pub expectations: Vec<ExpectationResult>,
+    /// Steps that could not be run. A drill with such a step does not pass.
+    pub skipped_steps: Vec<SkippedStep>,
     /// What the federation has predicted before a datacenter was lost or drained.
     pub forecasts: Vec<RecordedForecast>,
     /// The instances of the services; empty for an external federation.
@@ -94,6 +97,27 @@ pub struct InjectedFault {
     pub affected: AffectedTargets,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{step}: {reason}")]
+pub struct SkippedStep {
+    pub step: String,
+    pub reason: String,
+}
+
+impl SkippedStep {
+    pub fn limit(&self) -> LimitResult {
+        LimitResult::skipped_step(&self.step, self.reason.clone())
+    }
+}
+
+/// Puts the time before a line of progress. As in the report, it counts from the first fault.
+pub(crate) fn timed_line(first_fault: Option<Duration>, at: Duration, line: &str) -> String {
+    match first_fault {
+        Some(first) => format!("{:>6.1} s  {line}", at.as_secs_f64() - first.as_secs_f64()),
+        None => format!("{:8}  {line}", ""),
+    }
+}
+
 /// The blast radius of a fault.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AffectedTargets {
@@ -142,6 +166,9 @@ pub struct Prediction {
 
 /// Multiple of a limit for which the drill keeps waiting, to measure by how much it is exceeded.
 pub(crate) const OBSERVATION_FACTOR: u32 = 2;
+
+/// The figure of the wait for the full recovery after the faults.
+pub(crate) const RECOVERY_FIGURE: &str = "recovery_seconds";
 
 /// A state that the drill waited for.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,11 +15,11 @@ use crate::{
         audit::WriteAudit,
         history::{
             AffectedTargets, DrillHistory, ExpectationResult, FinalState, HealthObservation,
-            LookupResult, OperationKind, OperationOutcome, ProcessFindings, RecordedOperation,
-            ServiceLookup,
+            LookupResult, OperationKind, OperationOutcome, ProcessFindings, RECOVERY_FIGURE,
+            RecordedOperation, ServiceLookup,
         },
     },
-    report::LimitResult,
+    report::{LimitResult, Measurement},
 };
 
 /// Maximum time until a request to a lost datacenter fails, before the loss is detected, on an idle
@@ -38,15 +38,16 @@ const BUSY_FACTOR: u32 = 2;
 /// takes about ten seconds to detect the loss of the agent.
 const DEAD_INSTANCE_MAX: Duration = Duration::from_secs(15);
 
-/// Evaluates all limits: expected states first, then those common to all drills.
+/// Evaluates the limits of the clients, which are common to all drills.
 pub fn evaluate(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitResult> {
-    let mut results: Vec<LimitResult> = history.expectations.iter().map(expectation).collect();
-    results.extend(callers::evaluate(history));
+    let mut results = callers::evaluate(history);
     // Failures can be attributed only if the faults are known.
     let is_known = !history.faults.is_empty();
     if is_known {
         results.extend(lost_requests(history));
         results.push(no_unaffected_failures(history));
+    }
+    if is_known && history.datacenters.len() > 1 {
         results.push(no_false_loss(history));
     }
     results.push(no_missing_answers(history));
@@ -71,15 +72,15 @@ pub(crate) fn format_seconds(duration: Duration) -> String {
 }
 
 pub(super) fn expectation(expectation: &ExpectationResult) -> LimitResult {
-    let duration = expectation.met_at.map(|met| met.saturating_sub(expectation.since));
+    let ExpectationResult { what, figure, since, limit, met_at, missing } = expectation;
+    let found = match met_at.map(|met| met.saturating_sub(*since)) {
+        Some(time) => Measurement::of(time <= *limit, format!("after {}", format_seconds(time))),
+        None => Measurement::Beyond(format!("not in time: {missing}")),
+    };
+    let headline = ["failover_seconds", RECOVERY_FIGURE].contains(figure);
     LimitResult {
-        what: expectation.what.clone(),
-        limit: format!("within {}", format_seconds(expectation.limit)),
-        measured: match duration {
-            Some(duration) => format!("after {}", format_seconds(duration)),
-            None => format!("not in time: {}", expectation.missing),
-        },
-        met: duration.is_some_and(|duration| duration <= expectation.limit),
+        headline,
+        ..LimitResult::new(what, format!("within {}", format_seconds(*limit)), found)
     }
 }
 
@@ -89,24 +90,26 @@ fn describe(history: &DrillHistory, operation: &RecordedOperation) -> String {
     format!("{kind:?} via {} to {to} at {at:.1} s: {outcome:?}", via.label)
 }
 
-/// Returns a limit of zero occurrences. The result quotes the first one.
+/// Returns a limit of zero occurrences in a check that always runs. The result quotes the first one.
 fn zero_limit(what: &str, found: &[String]) -> LimitResult {
-    let first = found.first().map(|first| format!("; first: {first}")).unwrap_or_default();
-    LimitResult {
-        what: what.to_owned(),
-        limit: "0".to_owned(),
-        measured: format!("{}{first}", found.len()),
-        met: found.is_empty(),
+    let measured = format!("{}{}", found.len(), quote_first(found));
+    LimitResult::new(what, "0", Measurement::of(found.is_empty(), measured))
+}
+
+/// Returns a limit of zero occurrences among `count` requests. Without a request, it is not tested.
+fn none_of(what: &str, found: &[String], count: usize) -> LimitResult {
+    LimitResult::new(what, "0", count_among(found.len(), count, &quote_first(found)))
+}
+
+fn count_among(found: usize, count: usize, details: &str) -> Measurement {
+    match (found, count) {
+        (0, 0) => Measurement::Missing("the clients recorded nothing to check".to_owned()),
+        _ => Measurement::of(found == 0, format!("{found} of {count}{details}")),
     }
 }
 
-/// Returns a limit of zero occurrences among `count` requests.
-fn none_of(what: &str, found: &[String], count: usize) -> LimitResult {
-    let first = found.first().map(|first| format!("; first: {first}")).unwrap_or_default();
-    LimitResult {
-        measured: format!("{} of {count}{first}", found.len()),
-        ..zero_limit(what, found)
-    }
+fn quote_first(found: &[String]) -> String {
+    found.first().map(|first| format!("; first: {first}")).unwrap_or_default()
 }
 
 /// Limits for the time until requests to a lost datacenter fail, before and after the receiving
@@ -136,31 +139,28 @@ fn lost_requests(history: &DrillHistory) -> Vec<LimitResult> {
             before.push(operation);
         }
     }
-    if before.is_empty() && after.is_empty() {
-        return Vec::new();
-    }
     let at_once = fast_error_limit(history);
-    let limit_result =
-        |what: &str, percent: usize, limit: Duration, operations: &[&RecordedOperation]| {
-            let mut times: Vec<Duration> = operations.iter().map(|op| op.duration()).collect();
-            times.sort_unstable();
-            let duration = percentile(&times, percent);
-            let count = times.len();
-            let millis = duration.as_secs_f64() * 1000.0;
-            let slowest =
-                operations.iter().max_by_key(|op| op.duration()).filter(|_| duration > limit);
-            let slowest = slowest.map(|op| format!("; slowest: {}", describe(history, op)));
-            LimitResult {
-                what: what.to_owned(),
-                limit: match percent {
-                    100 => format!("all within {}", format_seconds(limit)),
-                    _ => format!("{percent} % within {} ms", limit.as_millis()),
-                },
-                measured: format!("{millis:.1} ms, of {count}{}", slowest.unwrap_or_default()),
-                met: duration <= limit,
-            }
+    let limit_result = |what: &str,
+                        percent: usize,
+                        limit: Duration,
+                        operations: &[&RecordedOperation]| {
+        let mut times: Vec<Duration> = operations.iter().map(|op| op.duration()).collect();
+        times.sort_unstable();
+        let duration = percentile(&times, percent);
+        let count = times.len();
+        let millis = duration.as_secs_f64() * 1000.0;
+        let slowest = operations.iter().max_by_key(|op| op.duration()).filter(|_| duration > limit);
+        let slowest = slowest.map(|op| format!("; slowest: {}", describe(history, op)));
+        let bound = match percent {
+            100 => format!("all within {}", format_seconds(limit)),
+            _ => format!("{percent} % within {} ms", limit.as_millis()),
         };
-    vec![
+        let measured = format!("{millis:.1} ms, of {count}{}", slowest.unwrap_or_default());
+        // A fault may be detected before any request fails, or end before it is detected.
+        (count > 0)
+            .then(|| LimitResult::new(what, bound, Measurement::of(duration <= limit, measured)))
+    };
+    [
         limit_result(
             "requests to a lost datacenter fail, before the loss is detected",
             100,
@@ -174,6 +174,9 @@ fn lost_requests(history: &DrillHistory) -> Vec<LimitResult> {
             &after,
         ),
     ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// Returns the limit for 99 % of the responses that involve no other server.
@@ -241,7 +244,7 @@ fn no_unaffected_failures(history: &DrillHistory) -> LimitResult {
             && !history.faults.iter().any(|fault| fault.explains_failure(op))
     });
     let failed: Vec<String> = failed.map(|op| describe(history, op)).collect();
-    zero_limit("no requests to unaffected targets fail", &failed)
+    none_of("no requests to unaffected targets fail", &failed, history.operations.len())
 }
 
 fn no_missing_answers(history: &DrillHistory) -> LimitResult {
@@ -250,7 +253,7 @@ fn no_missing_answers(history: &DrillHistory) -> LimitResult {
             && !history.was_unresponsive(&op.via.label, op.start, op.end)
     });
     let unanswered: Vec<String> = unanswered.map(|op| describe(history, op)).collect();
-    zero_limit("no request remains unanswered", &unanswered)
+    none_of("no request remains unanswered", &unanswered, history.operations.len())
 }
 
 /// Returns the lookups that the agent could answer.
@@ -273,7 +276,7 @@ fn no_failed_lookups(history: &DrillHistory) -> LimitResult {
             it.service, it.method, it.via.label
         ))
     });
-    zero_limit("no service lookup fails", &failed.collect::<Vec<_>>())
+    none_of("no service lookup fails", &Vec::from_iter(failed), answerable_lookups(history).count())
 }
 
 fn no_dead_instances(history: &DrillHistory) -> LimitResult {
@@ -300,7 +303,7 @@ fn no_dead_instances(history: &DrillHistory) -> LimitResult {
         "no lookup returns an instance that has been down for {}",
         format_seconds(DEAD_INSTANCE_MAX)
     );
-    zero_limit(&what, &found)
+    none_of(&what, &found, answerable_lookups(history).count())
 }
 
 fn no_false_loss(history: &DrillHistory) -> LimitResult {
@@ -319,29 +322,22 @@ fn no_false_loss(history: &DrillHistory) -> LimitResult {
             history.seconds_since_fault(observation.at)
         )
     });
-    zero_limit("no reachable datacenter is marked as lost", &details.collect::<Vec<_>>())
+    let what = "no reachable datacenter is marked as lost";
+    none_of(what, &Vec::from_iter(details), history.observations.len())
 }
 
 fn write_limits(audit: &WriteAudit) -> [LimitResult; 3] {
-    let unreadable = match audit.unreadable.as_slice() {
-        [] => String::new(),
-        unreadable => format!("; could not read {}", unreadable.join(", ")),
+    let stored = |found: usize| match audit.unreadable.as_slice() {
+        [_, ..] if found == 0 => {
+            Measurement::Missing(format!("could not read {}", audit.unreadable.join(", ")))
+        }
+        _ => count_among(found, audit.acknowledged, ""),
     };
-    let limit_result = |what: &str, count: usize, of: usize, rest: &str| LimitResult {
-        what: what.to_owned(),
-        limit: "0".to_owned(),
-        measured: format!("{count} of {of}{rest}"),
-        met: count == 0 && rest.is_empty() && of > 0,
-    };
+    let shared = count_among(audit.not_linearizable, audit.shared_keys, "");
     [
-        limit_result("no acknowledged write is lost", audit.lost, audit.acknowledged, &unreadable),
-        limit_result("no write is applied twice", audit.duplicated, audit.acknowledged, ""),
-        limit_result(
-            "no key violates linearizability",
-            audit.not_linearizable,
-            audit.shared_keys,
-            "",
-        ),
+        LimitResult::new("no acknowledged write is lost", "0", stored(audit.lost)).as_headline(),
+        LimitResult::new("no write is applied twice", "0", stored(audit.duplicated)),
+        LimitResult::new("no key violates linearizability", "0", shared),
     ]
 }
 
@@ -349,7 +345,11 @@ fn final_state_limits(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitRe
     let FinalState { missing_config_entries, unfollowed_primary, processes, .. } =
         &history.final_state;
     let mut results = vec![
-        zero_limit("the catalog matches the agents' registrations", &audit.catalog_mismatches),
+        none_of(
+            "the catalog matches the agents' registrations",
+            &audit.catalog_mismatches,
+            audit.registrations,
+        ),
         zero_limit("no blocking query misses the last change", &history.missed_updates),
     ];
     if let Some(missing) = missing_config_entries {
@@ -379,10 +379,10 @@ mod tests {
     };
 
     fn exceeded(history: &DrillHistory) -> Vec<String> {
-        let results = evaluate(history, &audit::check(history));
-        results
-            .into_iter()
-            .filter(|limit_result| !limit_result.met)
+        let expected = history.expectations.iter().map(expectation);
+        expected
+            .chain(evaluate(history, &audit::check(history)))
+            .filter(|limit_result| !limit_result.is_met())
             .map(|limit_result| limit_result.what)
             .collect()
     }
@@ -390,6 +390,16 @@ mod tests {
     #[test]
     fn clean_history_meets_all_limits() {
         assert!(exceeded(&sample::history()).is_empty(), "{:?}", exceeded(&sample::history()));
+    }
+
+    #[test]
+    fn clients_that_did_nothing_meet_no_limit_of_their_requests() {
+        let history =
+            DrillHistory { datacenters: sample::history().datacenters, ..DrillHistory::default() };
+        let results = evaluate(&history, &audit::check(&history));
+        let met =
+            Vec::from_iter(results.iter().filter(|it| it.is_met()).map(|it| it.what.as_str()));
+        assert_eq!(met, ["no blocking query misses the last change"]);
     }
 
     #[test]
@@ -437,11 +447,11 @@ mod tests {
         history.datacenters.push(dc3.clone());
         history.observations.push(HealthObservation { of: dc3.clone(), ..healthy.clone() });
         history.observations.push(HealthObservation { by: dc3.clone(), ..healthy });
-        assert!(lost_requests(&history).iter().all(|limit| limit.met));
+        assert!(lost_requests(&history).iter().all(LimitResult::is_met));
         history
             .observations
             .push(HealthObservation { by: dc3, ..sample::observation(14_000, "lost") });
-        assert!(!lost_requests(&history)[1].met);
+        assert!(!lost_requests(&history).last().unwrap().is_met());
     }
 
     #[test]
@@ -453,7 +463,7 @@ mod tests {
         affected.cut_links.insert((dc1, dc2));
         affected.nodes.insert("server-1.dc2".to_owned());
         history.operations.iter_mut().find(|op| op.end == ms(15_010)).unwrap().end = ms(19_000);
-        assert!(lost_requests(&history).iter().any(|limit| !limit.met));
+        assert!(lost_requests(&history).iter().any(|limit| !limit.is_met()));
         let healthy = sample::observation(0, "healthy");
         history.datacenters.push(dc3.clone());
         history.observations.push(HealthObservation { of: dc3.clone(), ..healthy.clone() });

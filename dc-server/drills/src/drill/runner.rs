@@ -24,7 +24,8 @@ use crate::{
         final_state::{self, UsageBaseline},
         history::{
             AffectedTargets, AgentEndpoint, DrillHistory, ExpectationResult, FinalState,
-            InjectedFault, ProcessFindings, RecordedForecast,
+            InjectedFault, ProcessFindings, RECOVERY_FIGURE, RecordedForecast, SkippedStep,
+            timed_line,
         },
         inventory,
         live_status::LiveStatus,
@@ -86,12 +87,14 @@ struct DrillRunner<'a> {
     active: Vec<ActiveFault>,
     faults: Vec<InjectedFault>,
     expectations: Vec<ExpectationResult>,
+    skipped_steps: Vec<SkippedStep>,
     forecasts: Vec<RecordedForecast>,
     caller_limits: Vec<(Duration, CallerLimits)>,
     crashed: Vec<String>,
 }
 
-/// Runs a drill on a federation that was started, and returns what happened.
+/// Runs a drill on a federation that was started, and returns what happened. The script must be [fitted to the
+/// plan](DrillScript::fit_to_plan).
 pub async fn run(
     script: &DrillScript,
     federation: &mut LocalFederation,
@@ -112,6 +115,7 @@ pub async fn run(
         active: Vec::new(),
         faults: Vec::new(),
         expectations: Vec::new(),
+        skipped_steps: Vec::new(),
         forecasts: Vec::new(),
         caller_limits: Vec::new(),
         crashed: Vec::new(),
@@ -131,6 +135,7 @@ pub async fn run(
         targets,
         faults,
         expectations,
+        skipped_steps,
         forecasts,
         caller_limits,
         config_entries,
@@ -150,6 +155,7 @@ pub async fn run(
     Ok(DrillHistory {
         faults,
         expectations,
+        skipped_steps,
         forecasts,
         caller_limits,
         instances,
@@ -221,10 +227,13 @@ impl DrillRunner<'_> {
             };
         let kind = fault.kind();
         let what = fault.to_string();
-        self.progress.step(&format!("{:>6.1} s  {what}", self.start.elapsed().as_secs_f64()));
         let (labels, links) = match fault {
             DrillFault::Nodes { nodes, .. } => {
                 let labels = choose(nodes, &inventory);
+                if labels.is_empty() && kind.scope != FaultScope::Federation {
+                    self.skip_fault(what);
+                    return Ok(());
+                }
                 match kind.scope {
                     FaultScope::EachNode => return self.inject_each(kind, labels).await,
                     FaultScope::EachOutdatedNode => {
@@ -246,7 +255,11 @@ impl DrillRunner<'_> {
                     .map(|(dc, members)| (dc.clone(), members.without_instances()))
                     .collect();
                 let from = choose(from, &linked);
-                let to = choose(to, &linked).difference(&from).cloned().collect();
+                let to = &choose(to, &linked) - &from;
+                if from.is_empty() || to.is_empty() {
+                    self.skip_fault(what);
+                    return Ok(());
+                }
                 let affected = blast_radius::of_link_fault(&from, &to, *quality, &inventory);
                 let target = self.forecast_target(kind, &from, &affected);
                 self.ask_forecast(target.filter(|_| quality.cut && flapping.is_none())).await;
@@ -265,6 +278,10 @@ impl DrillRunner<'_> {
             Some(_) => Ok(()),
             None => self.recover(Some(kind)).await,
         }
+    }
+
+    fn skip_fault(&mut self, step: String) {
+        self.skipped_steps.push(SkippedStep { step, reason: "it selects no node".to_owned() });
     }
 
     /// Injects a fault into nodes one by one, each after the previous one is ready. Each time, there
@@ -355,6 +372,8 @@ impl DrillRunner<'_> {
     /// Records a fault before it is injected, because the injection may take a while.
     fn record_fault(&mut self, what: String, affected: AffectedTargets) {
         let from = self.start.elapsed();
+        let first = self.faults.first().map_or(from, |fault| fault.started_at);
+        self.progress.step(&timed_line(Some(first), from, &what));
         self.faults.push(InjectedFault {
             what,
             started_at: from,
@@ -378,7 +397,7 @@ impl DrillRunner<'_> {
             self.end_forecast();
         }
         let since = self.start.elapsed();
-        self.progress.step(&format!("{:>6.1} s  clearing faults", since.as_secs_f64()));
+        self.progress.step(&self.timed("clearing faults"));
         // In reverse order: maintenance mode can be changed only while the node runs.
         for active_fault in clearing.iter().rev() {
             // Processes that another fault has stopped stay down.
@@ -392,7 +411,7 @@ impl DrillRunner<'_> {
         }
         let state = WaitCondition::Recovered;
         let what = "the federation has recovered";
-        let met = self.wait_for(state, what, "recovery_seconds", self.recovery).await?;
+        let met = self.wait_for(state, what, RECOVERY_FIGURE, self.recovery).await?;
         for fault in self.faults.iter_mut().filter(|fault| fault.recovered_at.is_none()) {
             fault.recovered_at = met;
         }
@@ -400,10 +419,6 @@ impl DrillRunner<'_> {
     }
 
     async fn expect(&mut self, expectation: &Expectation) -> Result<(), DrillError> {
-        let has_mesh = !self.federation.layout().mesh.is_empty();
-        if expectation.state == ExpectedState::LeavesRenewed && !has_mesh {
-            return Ok(());
-        }
         let (what, figure) = expectation.state.describe();
         let state = WaitCondition::Expected(&expectation.state);
         let met = self.wait_for(state, &what, figure, expectation.within).await?;
@@ -423,10 +438,6 @@ impl DrillRunner<'_> {
     /// Promotes a datacenter to the primary one, and waits until all datacenters accept
     /// configuration entries again.
     async fn promote(&mut self, dc: &Datacenter, within: Duration) -> Result<(), DrillError> {
-        if self.federation.layout().primary.is_none() {
-            self.progress.step("the plan has no primary datacenter: none is promoted");
-            return Ok(());
-        }
         let writers = self.unaffected_agents();
         let state = WaitCondition::Promoted { dc, writers: &writers };
         let what = format!("{dc} is the primary and accepts configuration entries");
@@ -471,8 +482,11 @@ impl DrillRunner<'_> {
     }
 
     fn show_progress(&self, phase: &str) {
-        let at = self.start.elapsed().as_secs_f64();
-        self.progress.live(&format!("{at:>6.1} s  {phase}  {}", self.live));
+        self.progress.live(&self.timed(&format!("{phase}  {}", self.live)));
+    }
+
+    fn timed(&self, line: &str) -> String {
+        timed_line(self.faults.first().map(|fault| fault.started_at), self.start.elapsed(), line)
     }
 }
 

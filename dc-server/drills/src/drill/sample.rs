@@ -124,6 +124,7 @@ pub(crate) fn history() -> DrillHistory {
     };
     DrillHistory {
         datacenters: vec![dc("dc1"), dc("dc2")],
+        locks: vec![lock("a", 7, 0..5)],
         faults: vec![InjectedFault {
             what: "kill dc2".to_owned(),
             started_at: ms(9_990),

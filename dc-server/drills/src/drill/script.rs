@@ -45,7 +45,7 @@ use topology::{
     plan::{self, INSTANCES_MAX, TopologyPlan},
 };
 
-use crate::processes::faults::FaultKind;
+use crate::{drill::history::SkippedStep, processes::faults::FaultKind};
 
 pub use self::{
     fault::{DrillFault, Flapping},
@@ -138,7 +138,7 @@ pub enum DrillStep {
     /// Clears one kind of fault; `None`: all.
     Recover(Option<&'static FaultKind>),
     /// Promotes a datacenter to the primary one. It has to accept configuration entries within a
-    /// time limit. Has no effect on a plan without a primary.
+    /// time limit.
     Promote {
         dc: Datacenter,
         within: Duration,
@@ -169,8 +169,17 @@ pub enum ExpectedState {
     MovedBack(Datacenter),
     /// Every service with failover resolves at all reachable agents, and the instances respond.
     ServicesReachable,
-    /// Every sidecar presents a certificate of the active root. Not checked without a mesh.
+    /// Every sidecar presents a certificate of the active root.
     LeavesRenewed,
+}
+
+/// Who wrote the steps of a drill. Only the user's own steps must all run: the other drills serve many plans and
+/// applications, and leave out what a particular one does not have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DrillSource {
+    BuiltIn,
+    Random,
+    File,
 }
 
 /// Values for the placeholders in a drill file.
@@ -349,6 +358,26 @@ impl DrillScript {
         })
     }
 
+    /// Removes the steps for which a plan has nothing to act on, and returns them.
+    pub fn fit_to_plan(&mut self, plan: &TopologyPlan) -> Vec<SkippedStep> {
+        let mut skipped = Vec::new();
+        self.steps.retain(|step| {
+            let reason =
+                match step {
+                    DrillStep::Promote { .. } if plan.primary.is_none() => {
+                        "the plan has no primary datacenter"
+                    }
+                    DrillStep::Expect(Expectation {
+                        state: ExpectedState::LeavesRenewed, ..
+                    }) if plan.mesh.is_empty() => "the plan has no sidecars",
+                    _ => return true,
+                };
+            skipped.push(SkippedStep { step: step.to_string(), reason: reason.to_owned() });
+            false
+        });
+        skipped
+    }
+
     /// Returns the injected faults, in order.
     pub fn faults(&self) -> impl Iterator<Item = &DrillFault> {
         self.steps.iter().filter_map(|step| match step {
@@ -478,7 +507,8 @@ impl Expectation {
                     );
                     return Err(section.error("expect", reason));
                 }
-                if context.plan.datacenters.len() == 1 {
+                if context.plan.datacenters.len() == 1 && matches!(context.names, KnownNames::Plan)
+                {
                     let reason = "the plan has no other datacenter to report the health";
                     return Err(section.error("expect", reason));
                 }

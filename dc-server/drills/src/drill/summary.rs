@@ -13,20 +13,23 @@ use crate::{
         audit,
         history::{
             DrillHistory, HealthObservation, LockEndReason, LookupMethod, LookupResult,
-            OperationOutcome, ProxyCall, RecordedOperation, ServiceLookup,
+            OperationOutcome, ProxyCall, RecordedOperation, ServiceLookup, SkippedStep,
         },
         limits,
         observe::UNKNOWN_HEALTH,
     },
     processes::proxies::UpstreamRoute,
-    report::{DrillEvent, DrillReport, EventKind, FaultSpan, HealthSpan, RequestSeries},
+    report::{
+        COMPLETION_LIMIT, DrillEvent, DrillReport, EventKind, FaultSpan, HealthSpan, LimitResult,
+        Measurement, RequestSeries,
+    },
 };
 
 /// Maximum length of error messages on the timeline, in characters.
 const ERROR_LEN_MAX: usize = 160;
 
 /// Report data that is not part of the history.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct RunMetadata {
     pub drill: String,
     pub about: String,
@@ -42,24 +45,37 @@ pub struct RunMetadata {
 /// Evaluates a history and summarises it.
 pub fn report(metadata: RunMetadata, history: &DrillHistory) -> DrillReport {
     let audit = audit::check(history);
-    let limits = limits::evaluate(history, &audit);
-    DrillReport {
-        passed: limits.iter().all(|limit| limit.met),
-        limits,
+    let mut report = DrillReport {
         figures: figures(history),
         series: series(history),
-        findings: audit.findings,
         ..outline(metadata, history)
-    }
+    };
+    report.add_limits(step_limits(history).chain(limits::evaluate(history, &audit)));
+    report.findings = audit.findings;
+    report
 }
 
-/// Returns what does not depend on the clients of the drill: the faults, the expectations and the health.
+/// Returns the report of a drill that has ended without a result. It replaces the files of an earlier run, which CI
+/// would otherwise read.
+pub fn without_result(metadata: RunMetadata, reason: String) -> DrillReport {
+    let mut report = outline(metadata, &DrillHistory::default());
+    report.add_limits([LimitResult::new(COMPLETION_LIMIT, "runs", Measurement::Missing(reason))]);
+    report
+}
+
+/// Returns the results of the expectations, and of the steps that could not be run.
+pub(crate) fn step_limits(history: &DrillHistory) -> impl Iterator<Item = LimitResult> {
+    let skipped = history.skipped_steps.iter().map(SkippedStep::limit);
+    history.expectations.iter().map(limits::expectation).chain(skipped)
+}
+
+/// Returns what does not depend on the clients of the drill: the faults and the health. It has no limits yet.
 pub(crate) fn outline(metadata: RunMetadata, history: &DrillHistory) -> DrillReport {
-    let limits = Vec::from_iter(history.expectations.iter().map(limits::expectation));
     let faults = history.faults.iter().map(|fault| FaultSpan {
         from_seconds: history.seconds_since_fault(fault.started_at),
         to_seconds: history.seconds_since_fault(fault.cleared_at.unwrap_or(history.ended)),
         what: fault.what.clone(),
+        ..FaultSpan::default()
     });
     let RunMetadata { drill, about, plan, environment, began, seed } = metadata;
     DrillReport {
@@ -70,8 +86,6 @@ pub(crate) fn outline(metadata: RunMetadata, history: &DrillHistory) -> DrillRep
         began,
         version: VERSION.to_owned(),
         seed,
-        passed: limits.iter().all(|limit| limit.met),
-        limits,
         figures: expectation_figures(history),
         timeline: timeline(history),
         faults: faults.collect(),

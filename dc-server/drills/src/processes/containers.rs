@@ -197,6 +197,9 @@ fn is_gone(dir: &Path) -> bool {
     dir.try_exists().is_ok_and(|there| !there)
 }
 
+/// With `DOCKER_HOST=ssh://…`, each command is a new SSH connection, and sshd drops them above ten.
+pub(crate) const CONCURRENT_COMMANDS_MAX: usize = 4;
+
 /// Runs `docker` and returns its output.
 pub(crate) async fn docker<'a>(args: impl IntoIterator<Item = &'a str>) -> io::Result<String> {
     run_command(Command::new(ENGINE).args(args)).await

@@ -6,11 +6,11 @@
 
 mod table;
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use serde::Serialize;
 
-use crate::report::{DrillReport, figures};
+use crate::report::{COMPLETION_LIMIT, DrillReport, Verdict, figures};
 
 pub use table::write;
 
@@ -51,9 +51,9 @@ pub struct LimitChange {
 /// The result of a limit in all runs of one side.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LimitOutcome {
-    #[serde(rename = "kept")]
-    pub met: bool,
-    /// The value of the first run that exceeded the limit, or of the last run.
+    #[serde(flatten)]
+    pub verdict: Verdict,
+    /// The value of the first run with the worst verdict, or of the last run if all met the limit.
     pub measured: String,
 }
 
@@ -70,11 +70,12 @@ pub struct FigureChange {
 }
 
 impl LimitChange {
-    /// Sort key: newly exceeded, still exceeded, no longer checked, fixed, always met.
+    /// Sort key: no longer met, still not met, no longer listed, fixed, always met.
     fn rank(&self) -> u8 {
-        let met = |outcome: &Option<LimitOutcome>| outcome.as_ref().map(|outcome| outcome.met);
+        let met = |outcome: &Option<LimitOutcome>| outcome.as_ref().map(|it| it.verdict.is_met());
         match (met(&self.before), met(&self.after)) {
             (Some(true), Some(false)) => 0,
+            (None, Some(false)) if self.what == COMPLETION_LIMIT => 0,
             (_, Some(false)) => 1,
             (Some(true), None) => 2,
             (Some(false), _) => 3,
@@ -110,7 +111,13 @@ type DrillKey<'a> = (&'a str, &'a str);
 
 pub fn compare(before: &[DrillReport], after: &[DrillReport]) -> Comparison {
     let before = by_drill(before);
-    let after = by_drill(after);
+    let mut after = by_drill(after);
+    // A run without a result does not know its plan, so it counts for each plan of its drill.
+    for (drill, plan) in before.keys().filter(|(_, plan)| !plan.is_empty()) {
+        if let Some(aborted) = after.get(&(*drill, "")).cloned() {
+            after.entry((drill, plan)).or_default().extend(aborted);
+        }
+    }
     let only = |these: &BTreeMap<DrillKey<'_>, _>, those: &BTreeMap<DrillKey<'_>, _>| {
         let missing = these.keys().filter(|key| !those.contains_key(*key));
         missing.map(|(drill, plan)| format!("{drill} on {plan}")).collect()
@@ -125,7 +132,7 @@ pub fn compare(before: &[DrillReport], after: &[DrillReport]) -> Comparison {
             figures: figure_changes(before, after),
         })
         .collect();
-    drills.sort_by_key(|change| std::cmp::Reverse(change.newly_exceeded()));
+    drills.sort_by_key(|change| Reverse(change.newly_exceeded()));
     Comparison {
         passed: drills.iter().all(|change| change.newly_exceeded() == 0),
         drills,
@@ -151,9 +158,9 @@ fn limit_changes(before: &[&DrillReport], after: &[&DrillReport]) -> Vec<LimitCh
     }
     let outcome = |runs: &[&DrillReport], name: &str| {
         let mut all = runs.iter().flat_map(|run| &run.limits).filter(|it| it.what == name);
-        let exceeded = all.clone().find(|limit| !limit.met);
-        let shown = exceeded.or(all.next_back())?;
-        Some(LimitOutcome { met: shown.met, measured: shown.measured.clone() })
+        let unmet = all.clone().filter(|limit| !limit.is_met());
+        let shown = unmet.min_by_key(|limit| Reverse(limit.verdict)).or(all.next_back())?;
+        Some(LimitOutcome { verdict: shown.verdict, measured: shown.measured.clone() })
     };
     let mut changes: Vec<LimitChange> = names
         .into_iter()

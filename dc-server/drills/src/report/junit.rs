@@ -1,25 +1,28 @@
 //! JUnit XML: the drill is a test suite, each limit a test case, each figure a property. Follows
 //! the schema of Jenkins' xUnit plugin (`junit-10.xsd`); GitLab and others read a subset.
+//!
+//! A limit that was not tested is an error. CI systems would accept a skipped test.
 
 use std::fmt::Write;
 
 use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
 
-use crate::report::{DrillReport, LimitResult};
+use crate::report::{DrillReport, LimitResult, Verdict};
 
 pub fn write(report: &DrillReport) -> String {
     let tests = report.limits.len();
     let name = escaped(&report.drill);
-    let failures = report.limits.iter().filter(|result| !result.met).count();
+    let failures = report.count(Verdict::Exceeded);
+    let errors = report.count(Verdict::NotTested);
     let time = seconds(report);
     let mut out = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
     let _ = writeln!(
         out,
-        "<testsuites name=\"drills\" tests=\"{tests}\" failures=\"{failures}\" errors=\"0\" time=\"{time:.3}\">"
+        "<testsuites name=\"drills\" tests=\"{tests}\" failures=\"{failures}\" errors=\"{errors}\" time=\"{time:.3}\">"
     );
     let _ = writeln!(
         out,
-        "  <testsuite name=\"{name}\" tests=\"{tests}\" failures=\"{failures}\" errors=\"0\" skipped=\"0\" time=\"{time:.3}\" timestamp=\"{}\">",
+        "  <testsuite name=\"{name}\" tests=\"{tests}\" failures=\"{failures}\" errors=\"{errors}\" skipped=\"0\" time=\"{time:.3}\" timestamp=\"{}\">",
         escaped(&timestamp(&report.began)),
     );
     properties(&mut out, report);
@@ -52,17 +55,18 @@ fn properties(out: &mut String, report: &DrillReport) {
 }
 
 fn case(out: &mut String, report: &DrillReport, result: &LimitResult) {
-    let LimitResult { what, limit, measured, met } = result;
+    let LimitResult { what, limit, measured, verdict, .. } = result;
     let [what, limit, measured] = [what, limit, measured].map(|text| escaped(text));
     let class = escaped(&format!("drill.{}.{}", report.plan, report.drill));
     let _ = write!(out, "    <testcase classname=\"{class}\" name=\"{what}\"");
-    if *met {
-        out.push_str("/>\n");
-        return;
-    }
+    let (element, kind) = match verdict {
+        Verdict::Met => return out.push_str("/>\n"),
+        Verdict::NotTested => ("error", "not-tested"),
+        Verdict::Exceeded => ("failure", "exceeded"),
+    };
     let _ = writeln!(
         out,
-        ">\n      <failure type=\"exceeded\" message=\"limit: {limit}; measured: {measured}\">{what}: limit {limit}, measured {measured}</failure>\n    </testcase>"
+        ">\n      <{element} type=\"{kind}\" message=\"limit: {limit}; measured: {measured}\">{what}: limit {limit}, measured {measured}</{element}>\n    </testcase>"
     );
 }
 
@@ -129,6 +133,15 @@ mod tests {
               </testsuite>
             </testsuites>
         "#]].assert_eq(&write(&sample::report()));
+    }
+
+    #[test]
+    fn a_limit_that_was_not_tested_is_an_error() {
+        let mut report = sample::report();
+        report.add_limits([LimitResult::skipped_step("promote dc2", "no primary".to_owned())]);
+        let xml = write(&report);
+        assert!(xml.contains(r#"failures="1" errors="1" skipped="0""#), "{xml}");
+        assert!(xml.contains(r#"<error type="not-tested""#), "{xml}");
     }
 
     #[test]

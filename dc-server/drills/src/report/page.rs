@@ -1,9 +1,10 @@
 //! The HTML page of a report: one file without scripts or external resources.
 //!
 //! ```text
-//!   result     whether all limits were met, and which were exceeded; the main figures
-//!   limits     limits and measured values
+//!   head       the verdict, the recovery times, the lost records, and other limits that were not met
 //!   plots      on a common time axis, with faults shaded
+//!   answers    what happened to an application, in sentences, and which containers the faults hit
+//!   limits     limits and measured values, and the figures
 //!   timeline   faults, observations and decisions
 //!   details    seed, version, plan
 //! ```
@@ -12,6 +13,7 @@
 //! escapes all external text.
 
 mod axis;
+mod head;
 mod health;
 mod index_page;
 mod lanes;
@@ -19,10 +21,12 @@ mod plots;
 mod states;
 mod tables;
 
+use std::cmp::Reverse;
+
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
 
-use crate::report::{DrillReport, EventKind, LimitResult, event_groups, figures, text};
+use crate::report::{DrillReport, EventKind, LimitResult, Verdict, event_groups, figures, text};
 
 pub use index_page::index;
 
@@ -35,18 +39,18 @@ const STYLE: &str = include_str!("page/style.css");
 /// Blocks all external resources, even if injected text refers to them.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'";
 
-/// Number of figures shown in large type; the others are in a table.
-const LARGE_MAX: usize = 8;
-
 /// Number of timeline entries shown initially; the others can be expanded.
 const EVENTS_SHOWN_MAX: usize = 30;
 
 pub fn write(report: &DrillReport) -> String {
     let title = format!("{}: {}", report.drill, text::result_sentence(report));
     let body = html! {
-        (head(report))
-        @if report.lanes.is_empty() { (limits(report)) (plots::section(report)) }
-        @else { (plots::section(report)) (limits(report)) }
+        (head::section(report))
+        (plots::section(report))
+        (answers(report))
+        (effects(report))
+        (limits(report))
+        (figures_of(report))
         (timeline(report))
         (findings(report))
         (origin(report))
@@ -72,62 +76,72 @@ fn document(title: &str, body: Markup) -> Markup {
     }
 }
 
-fn head(report: &DrillReport) -> Markup {
-    let state = if report.passed { "pass" } else { "fail" };
-    let exceeded: Vec<&LimitResult> = report.limits.iter().filter(|limit| !limit.met).collect();
-    html! {
-        header class=(state) {
-            p.drill { "Drill " b { (report.drill) } }
-            h1 { (result_icon(report.passed)) span { (text::result_sentence(report)) } }
-            @if !report.answers.is_empty() {
-                ul.answers { @for answer in &report.answers { li { (answer) } } }
-            }
-            @if !exceeded.is_empty() {
-                ul.exceeded {
-                    @for limit in exceeded {
-                        li { b { (limit.what) } ": " (limit.measured) " (limit: " (limit.limit) ")" }
-                    }
-                }
-            }
-            p.about { (report.about) }
-            p.environment { (report.environment) " " span.when { (format_date(&report.began)) } }
-        }
-        (figures_of(report))
+fn verdict_class(verdict: Verdict) -> &'static str {
+    match verdict {
+        Verdict::Met => "pass",
+        Verdict::NotTested => "untested",
+        Verdict::Exceeded => "fail",
     }
 }
 
 /// An icon that can be recognised without colours.
-fn result_icon(met: bool) -> Markup {
-    let (class, path) = if met {
-        ("mark pass", "M6 12.5l4 4 8-9")
-    } else {
-        ("mark fail", "M7.5 7.5l9 9M16.5 7.5l-9 9")
+fn result_icon(verdict: Verdict) -> Markup {
+    let path = match verdict {
+        Verdict::Met => "M6 12.5l4 4 8-9",
+        Verdict::NotTested => "M8.5 9a3.5 3.5 0 1 1 5 3.2c-1 .5-1.5 1-1.5 2M12 18v.1",
+        Verdict::Exceeded => "M7.5 7.5l9 9M16.5 7.5l-9 9",
     };
     html! {
-        svg class=(class) viewBox="0 0 24 24" aria-hidden="true" {
+        svg class={ "mark " (verdict_class(verdict)) } viewBox="0 0 24 24" aria-hidden="true" {
             circle cx="12" cy="12" r="12" {}
             path d=(path) {}
         }
     }
 }
 
-fn figures_of(report: &DrillReport) -> Markup {
-    let all = figures::sorted(&report.figures);
-    let (large, rest) = all.split_at(all.len().min(LARGE_MAX));
+fn verdict_cell(verdict: Verdict) -> Markup {
+    html! { td.state { (result_icon(verdict)) span { (verdict.label().to_lowercase()) } } }
+}
+
+fn answers(report: &DrillReport) -> Markup {
     html! {
-        @if !large.is_empty() {
-            dl.figures {
-                @for (name, value) in large {
-                    div { dt { (figures::label(name)) } dd { (figures::format_value(name, *value)) } }
+        @if !report.answers.is_empty() {
+            section {
+                h2 { "What happened" }
+                ul.answers { @for answer in &report.answers { li { (answer) } } }
+            }
+        }
+    }
+}
+
+fn effects(report: &DrillReport) -> Markup {
+    let faults = text::faults_with_effect(report);
+    html! {
+        @if !faults.is_empty() {
+            section {
+                h2 { "Effect of the faults" }
+                @for fault in faults {
+                    p { b { (fault.what) } ": " (fault.effect) }
+                    table.plain {
+                        @for (label, names) in [("hit", &fault.hit), ("spared", &fault.spared)] {
+                            @if !names.is_empty() { tr { th scope="row" { (label) } td { (names.join(", ")) } } }
+                        }
+                    }
                 }
             }
         }
-        @if !rest.is_empty() {
+    }
+}
+
+fn figures_of(report: &DrillReport) -> Markup {
+    let all = figures::sorted(&report.figures);
+    html! {
+        @if !all.is_empty() {
             details {
-                summary { (rest.len()) " more figures" }
+                summary { "Figures" }
                 table.plain {
-                    @for (name, value) in rest {
-                        tr { th scope="row" { (figures::label(name)) } td { (figures::format_value(name, *value)) } }
+                    @for (name, value) in all {
+                        tr { th scope="row" { (figures::label(name)) } td { (figures::format_value(name, value)) } }
                     }
                 }
             }
@@ -138,7 +152,7 @@ fn figures_of(report: &DrillReport) -> Markup {
 /// Exceeded limits first.
 fn limits(report: &DrillReport) -> Markup {
     let mut sorted: Vec<&LimitResult> = report.limits.iter().collect();
-    sorted.sort_by_key(|limit| limit.met);
+    sorted.sort_by_key(|limit| Reverse(limit.verdict));
     html! {
         @if !sorted.is_empty() {
             section {
@@ -147,9 +161,8 @@ fn limits(report: &DrillReport) -> Markup {
                     thead { tr { th {} th { "Check" } th { "Limit" } th { "Measured" } } }
                     tbody {
                         @for limit in sorted {
-                            @let state = if limit.met { "pass" } else { "fail" };
-                            tr class=(state) {
-                                td.state { (result_icon(limit.met)) span { (state) } }
+                            tr class=(verdict_class(limit.verdict)) {
+                                (verdict_cell(limit.verdict))
                                 td.what { (limit.what) }
                                 td.limit data-name="limit" { (limit.limit) }
                                 td.measured data-name="measured" { (limit.measured) }
@@ -214,6 +227,7 @@ fn origin(report: &DrillReport) -> Markup {
     html! {
         footer {
             h2 { "Details" }
+            p.environment { (report.environment) }
             dl {
                 div { dt { "Drill" } dd { (report.drill) } }
                 div { dt { "Plan" } dd { (report.plan) } }

@@ -1,7 +1,8 @@
 //! A report for tests: one of two datacenters is lost for three seconds.
 
 use crate::report::{
-    DrillEvent, DrillReport, EventKind, FaultSpan, HealthSpan, LimitResult, RequestSeries,
+    DrillEvent, DrillReport, EventKind, FaultSpan, HealthSpan, LimitResult, Measurement,
+    RequestSeries, Verdict,
 };
 
 fn event(at_seconds: f64, kind: EventKind, who: &str, what: &str) -> DrillEvent {
@@ -9,12 +10,7 @@ fn event(at_seconds: f64, kind: EventKind, who: &str, what: &str) -> DrillEvent 
 }
 
 fn limit(met: bool, what: &str, limit: &str, measured: &str) -> LimitResult {
-    LimitResult {
-        what: what.to_owned(),
-        limit: limit.to_owned(),
-        measured: measured.to_owned(),
-        met,
-    }
+    LimitResult::new(what, limit, Measurement::of(met, measured.to_owned()))
 }
 
 fn verdict(from_seconds: f64, to_seconds: f64, health: &str) -> HealthSpan {
@@ -54,10 +50,10 @@ pub(super) fn report() -> DrillReport {
         began: "2026-12-19T00:51:15Z".to_owned(),
         version: "0.1.0".to_owned(),
         seed: 7,
-        passed: false,
+        verdict: Verdict::Exceeded,
         limits: vec![
             limit(true, "all remote servers mark dc2 as lost", "within 5 s", "2.197 s"),
-            limit(false, "no acknowledged write is lost", "0", "1 of 96"),
+            limit(false, "no acknowledged write is lost", "0", "1 of 96").as_headline(),
         ],
         figures: [("detection_seconds", 2.197), ("failed_writes", 1384.0)]
             .map(|(name, value)| (name.to_owned(), value))
@@ -70,7 +66,12 @@ pub(super) fn report() -> DrillReport {
             event(2.197, decided, "server-3.dc1", "marked dc2 as lost"),
             event(3.0, done, "dc2", "cleared: kill dc2"),
         ],
-        faults: vec![FaultSpan { from_seconds: 0.0, to_seconds: 3.0, what: "kill dc2".to_owned() }],
+        faults: vec![FaultSpan {
+            from_seconds: 0.0,
+            to_seconds: 3.0,
+            what: "kill dc2".to_owned(),
+            ..FaultSpan::default()
+        }],
         verdicts: vec![
             verdict(-3.0, 2.0, "healthy"),
             verdict(2.0, 3.9, "lost"),

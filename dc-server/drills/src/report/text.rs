@@ -2,7 +2,7 @@
 //! into one line.
 
 use crate::report::{
-    DrillReport, EventKind, LimitResult, RequestSeries,
+    DrillReport, EventKind, FaultSpan, LimitResult, RequestSeries, Verdict,
     buckets::{TimeBucket, TimeBuckets},
     event_groups::{self, EventGroup},
     figures,
@@ -41,6 +41,7 @@ pub fn write(report: &DrillReport, colours: Colours) -> String {
             page.row(&[(1, TextStyle::Plain, "-"), (0, TextStyle::Plain, answer)]);
         }
     }
+    effects(&mut page, report);
     timeline(&mut page, report);
     rates(&mut page, report);
     limits(&mut page, &report.limits);
@@ -61,24 +62,70 @@ pub fn write(report: &DrillReport, colours: Colours) -> String {
         }
     }
     page.newline();
-    let style = if report.passed { TextStyle::Good } else { TextStyle::Bad };
-    page.paragraph(style, &result_sentence(report));
-    for result in report.limits.iter().filter(|result| !result.met) {
-        page.row(&[(0, TextStyle::Bad, &result.what)]);
+    page.paragraph(verdict_style(report.verdict), &result_sentence(report));
+    for LimitResult { what, measured, .. } in report.limits.iter().filter(|result| !result.is_met())
+    {
+        let value = measured.split(": ").next().unwrap_or_default();
+        page.row(&[(0, TextStyle::Bad, &format!("{what}: {value}"))]);
     }
     page.text
 }
 
+pub(super) fn verdict_style(verdict: Verdict) -> TextStyle {
+    if verdict.is_met() { TextStyle::Good } else { TextStyle::Bad }
+}
+
 /// Returns the overall result in one sentence.
 pub(super) fn result_sentence(report: &DrillReport) -> String {
-    let exceeded = report.limits.iter().filter(|result| !result.met).count();
-    match (exceeded, report.limits.len()) {
-        (0, 0) if report.passed => "No limits were checked.".to_owned(),
-        (0, _) if report.passed => "All limits were met.".to_owned(),
-        (0, _) => "The drill failed.".to_owned(),
-        (1, 1) => "The limit was exceeded.".to_owned(),
-        (1, all) => format!("1 of {all} limits was exceeded."),
-        (exceeded, all) => format!("{exceeded} of {all} limits were exceeded."),
+    let all = report.limits.len();
+    let was = |count| if count == 1 { "was" } else { "were" };
+    match (report.count(Verdict::Exceeded), report.count(Verdict::NotTested)) {
+        _ if all == 0 => "No limits were checked.".to_owned(),
+        (0, 0) => "All limits were met.".to_owned(),
+        (1, 0) if all == 1 => "The limit was exceeded.".to_owned(),
+        (0, 1) if all == 1 => "Not passed: nothing was tested.".to_owned(),
+        (exceeded, 0) => format!("{exceeded} of {all} limits {} exceeded.", was(exceeded)),
+        (0, untested) => {
+            format!("Not passed: {untested} of {all} limits {} not tested.", was(untested))
+        }
+        (exceeded, untested) => format!(
+            "{exceeded} of {all} limits {} exceeded, and {untested} {} not tested.",
+            was(exceeded),
+            was(untested)
+        ),
+    }
+}
+
+/// Returns the faults whose effect is known. Of equal ones, only the first.
+pub(super) fn faults_with_effect(report: &DrillReport) -> Vec<&FaultSpan> {
+    let mut faults: Vec<&FaultSpan> = Vec::new();
+    for fault in report.faults.iter().filter(|fault| !fault.effect.is_empty()) {
+        let is_equal = |other: &&FaultSpan| {
+            (&other.what, &other.hit, &other.spared) == (&fault.what, &fault.hit, &fault.spared)
+        };
+        if !faults.iter().any(is_equal) {
+            faults.push(fault);
+        }
+    }
+    faults
+}
+
+fn effects(page: &mut TextPage, report: &DrillReport) {
+    let faults = faults_with_effect(report);
+    if !faults.is_empty() {
+        page.title("Effect of the faults");
+    }
+    for FaultSpan { what, effect, hit, spared, .. } in faults {
+        page.row(&[(0, TextStyle::Plain, &format!("{what}: {effect}"))]);
+        for (label, names) in [("hit", hit), ("spared", spared)] {
+            if !names.is_empty() {
+                page.row(&[
+                    (1, TextStyle::Plain, ""),
+                    (6, TextStyle::Faint, label),
+                    (0, TextStyle::Plain, &names.join(", ")),
+                ]);
+            }
+        }
     }
 }
 
@@ -215,17 +262,16 @@ fn limits(page: &mut TextPage, ranges: &[LimitResult]) {
     };
     let what = widest(|result| &result.what, 40);
     let limit = widest(|result| &result.limit, 20).max("limit".len());
+    let verdict = widest(|result| result.verdict.label(), usize::MAX).max(6);
     page.row(&[
-        (6, TextStyle::Faint, ""),
+        (verdict, TextStyle::Faint, ""),
         (what, TextStyle::Faint, "check"),
         (limit, TextStyle::Faint, "limit"),
         (0, TextStyle::Faint, "measured"),
     ]);
     for result in ranges {
-        let (style, word) =
-            if result.met { (TextStyle::Good, "pass") } else { (TextStyle::Bad, "FAIL") };
         page.row(&[
-            (6, style, word),
+            (verdict, verdict_style(result.verdict), result.verdict.label()),
             (what, TextStyle::Plain, &result.what),
             (limit, TextStyle::Plain, &result.limit),
             (0, TextStyle::Plain, &result.measured),

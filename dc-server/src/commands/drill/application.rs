@@ -15,7 +15,11 @@ use drills::{
         summary,
         target::FaultTarget,
     },
-    drill::{random, script::DrillScript, summary::RunMetadata},
+    drill::{
+        random,
+        script::{DrillScript, DrillSource},
+        summary::RunMetadata,
+    },
     processes::progress::ProgressReporter,
     report::DrillReport,
 };
@@ -69,7 +73,7 @@ pub(super) async fn run(
     positional: &[&str],
 ) -> anyhow::Result<ExitCode> {
     let args = context.args;
-    let mut probes = probes(args)?;
+    let mut probes = probes(context)?;
     let mut positional = positional;
     // A file that only has probes is checked with the usual drill.
     if let ["validate", file] = positional
@@ -78,22 +82,28 @@ pub(super) async fn run(
         probes.extend(read_probes(file)?);
         positional = &["validate"];
     }
-    let token = token::read(args, |name| env::var_os(name)?.into_string().ok())?;
-    let token = token.and_then(|token| token.to_str().ok().map(str::to_owned));
     if let (Some(inject), Some(clear)) = (args.text("inject"), args.text("clear")) {
         if let ["all" | "random" | "clear"] = positional {
             bail!("drill {} needs -compose: with -inject, name one drill or a file", positional[0]);
         }
         let commands = ProgramCommands { inject: inject.to_owned(), clear: clear.to_owned() };
-        let (_, agents) =
+        let (http, agents) =
             against::connect(context, &Vec::from_iter(args.values("against"))).await?;
-        let mut target = FaultPrograms::connect(&agents, token, commands).await?;
+        let mut target = FaultPrograms::connect(&http, &agents, commands).await?;
         return run_on(context, positional, &probes, &mut target).await;
     }
     let project = env::var_os("COMPOSE_PROJECT_NAME").and_then(|name| name.into_string().ok());
+    let files =
+        Vec::from_iter(args.values("compose").filter(|file| !file.is_empty()).map(Path::new));
+    let mut projects = Vec::from_iter(args.values("project").filter(|name| !name.is_empty()));
+    if projects.is_empty() {
+        projects.extend(project.as_deref().filter(|name| !name.is_empty()));
+    }
+    let token = token::read(args, |name| env::var_os(name)?.into_string().ok())?;
+    let token = token.and_then(|token| token.to_str().ok().map(str::to_owned));
     let config = ComposeConfig {
-        file: args.text("compose").map(Path::new),
-        project: args.text("project").or(project.as_deref().filter(|name| !name.is_empty())),
+        files,
+        projects,
         executable: &context.executable,
         token,
         is_dry_run: is_dry_run(args, positional),
@@ -119,12 +129,16 @@ fn is_dry_run(args: &ParsedArgs, positional: &[&str]) -> bool {
 }
 
 /// Returns the probes of `-probe` and `-probes`.
-fn probes(args: &ParsedArgs) -> anyhow::Result<Vec<Probe>> {
+fn probes(context: &DrillContext<'_>) -> anyhow::Result<Vec<Probe>> {
+    let args = context.args;
     let mut probes = Vec::new();
     for url in args.values("probe") {
         probes.push(Probe::from_url(url).map_err(|reason| anyhow!("-probe: {reason}"))?);
     }
     for file in args.values("probes") {
+        if DrillScript::has_steps(&read_text(file)?) {
+            context.progress.step(&format!("Warning: -probes ignores the steps of {file}. To run them, use causeway drill run {file}."));
+        }
         probes.extend(read_probes(file)?);
     }
     Ok(probes)
@@ -151,38 +165,15 @@ async fn run_on(
         |line: &str| if is_dry_run { println!("{line}") } else { context.progress.step(line) };
     say(&layout.description);
     layout.overview.iter().for_each(|line| say(&format!("  {line}")));
-    let (tasks, is_built_in) = select_tasks(context, positional, &plan)?;
     let dc = &target_datacenter(args, &plan)?;
-    let hold = hold(args, is_built_in)?;
-    let mut drills = Vec::<(&str, ApplicationDrill)>::new();
-    let mut left_out = Vec::new();
-    for DrillTask { name, text } in &tasks {
-        match ApplicationDrill::new(
-            DrillRequest { name, text, is_built_in, dc, probes, hold },
-            target,
-        ) {
-            Ok(drill) if drills.iter().any(|(_, other)| other.actions == drill.actions) => {
-                left_out.push(name.as_str())
-            }
-            Ok(drill) => {
-                say(&format!("{name} will"));
-                drill.actions.iter().for_each(|line| say(&format!("  {line}")));
-                drill.warnings.iter().for_each(|line| say(&format!("  {line}")));
-                drills.push((name.as_str(), drill));
-            }
-            Err(StepsError::DoesNotApply(_)) if tasks.len() > 1 => left_out.push(name),
-            Err(error) => return Err(anyhow!("drill {name}: {error}")),
-        }
-    }
-    if !left_out.is_empty() {
-        say(&format!(
-            "Left out, because they do not apply or repeat another drill: {}",
-            left_out.join(", ")
-        ));
-    }
+    let tasks = select_tasks(context, positional, &plan)?;
+    let drills = adapt_drills(context, &tasks, (dc, probes), target, &say)?;
+
     let (_, first) = drills.first().context("no drill applies to this application")?;
     match first.probe_names().as_slice() {
-        [] => say("There is no probe, so only Causeway is checked. Add one with -probe."),
+        [] => say(
+            "There is no probe, so only Causeway is checked, if the application has agents. Add a probe with -probe.",
+        ),
         names => say(&format!("Probes: {}", names.join(", "))),
     }
     if is_dry_run {
@@ -194,15 +185,69 @@ async fn run_on(
     run_drills(context, &drills, repetitions(args)?, run).await
 }
 
-/// Returns the drills that the arguments name, and whether they are built into the program.
+/// Returns the drills that can run on the application, and says what each one will do.
+fn adapt_drills<'a>(
+    context: &DrillContext<'_>,
+    tasks: &'a [DrillTask],
+    (dc, probes): (&Datacenter, &[Probe]),
+    target: &impl FaultTarget,
+    say: &dyn Fn(&str),
+) -> anyhow::Result<Vec<(&'a str, ApplicationDrill)>> {
+    let args = context.args;
+    let is_one_of_many = tasks.len() > 1;
+    let mut drills = Vec::<(&str, ApplicationDrill)>::new();
+    let mut left_out = Vec::new();
+    for DrillTask { name, text, source } in tasks {
+        let request =
+            DrillRequest { name, text, source: *source, dc, probes, hold: hold(args, *source)? };
+        let drill = match ApplicationDrill::new(request, target) {
+            Ok(drill) => drill,
+            Err(StepsError::DoesNotApply(_)) if is_one_of_many => {
+                left_out.push(name.as_str());
+                continue;
+            }
+            Err(error) => bail!("drill {name}: {error}"),
+        };
+        let has_faults = drill.script.faults().next().is_some();
+        let misses_dc = args.value("dc").is_some() && has_faults && !drill.targets(dc);
+        let is_repeated = drills.iter().any(|(_, other)| other.actions == drill.actions);
+        if is_one_of_many && (misses_dc || is_repeated || drill.lacks_targets) {
+            left_out.push(name);
+            continue;
+        }
+
+        say(&format!("{name} will"));
+        drill.actions.iter().chain(&drill.warnings).for_each(|line| say(&format!("  {line}")));
+        if misses_dc {
+            say(&format!(
+                "  Warning: -dc={dc} does not select the target: the faults of {name} are in other datacenters."
+            ));
+        }
+        if args.value("for").is_some() && has_faults && !drill.holds_faults() {
+            say(&format!(
+                "  Warning: -for has no effect on {name}, whose faults end by themselves."
+            ));
+        }
+        drills.push((name, drill));
+    }
+    if !left_out.is_empty() {
+        let names = left_out.join(", ");
+        say(&format!(
+            "Left out, because they do not apply, spare {dc} or repeat another drill: {names}"
+        ));
+    }
+    Ok(drills)
+}
+
+/// Returns the drills that the arguments name.
 fn select_tasks(
     context: &DrillContext<'_>,
     positional: &[&str],
     plan: &TopologyPlan,
-) -> anyhow::Result<(Vec<DrillTask>, bool)> {
+) -> anyhow::Result<Vec<DrillTask>> {
     Ok(match positional {
-        ["run" | "validate"] => (vec![embedded_drill("lose-datacenter")?], true),
-        ["run" | "validate", file] => (vec![file_task(file)?], false),
+        ["run" | "validate"] => vec![embedded_drill("lose-datacenter")?],
+        ["run" | "validate", file] => vec![file_task(file)?],
         ["random"] => {
             let text = random::generate(
                 plan,
@@ -210,22 +255,19 @@ fn select_tasks(
                 random_time(context.args)?,
                 random::Overlap::None,
             );
-            (vec![DrillTask { name: "random".to_owned(), text }], false)
+            vec![DrillTask { name: "random".to_owned(), text, source: DrillSource::Random }]
         }
-        ["all"] => (
-            DrillScript::all_embedded()
-                .map(|(name, _)| embedded_drill(name))
-                .collect::<Result<_, _>>()?,
-            true,
-        ),
-        _ => (vec![embedded_drill(positional[0])?], true),
+        ["all"] => DrillScript::all_embedded()
+            .map(|(name, _)| embedded_drill(name))
+            .collect::<Result<_, _>>()?,
+        _ => vec![embedded_drill(positional[0])?],
     })
 }
 
-fn hold(args: &ParsedArgs, is_built_in: bool) -> anyhow::Result<Duration> {
+fn hold(args: &ParsedArgs, source: DrillSource) -> anyhow::Result<Duration> {
     let hold = args.value("for").map(duration::parse).transpose().context("-for")?;
     ensure!(hold <= Some(HOLD_MAX), "-for must be at most {}", duration::format(HOLD_MAX));
-    Ok(hold.unwrap_or(if is_built_in { DEFAULT_HOLD } else { Duration::ZERO }))
+    Ok(hold.unwrap_or(if source == DrillSource::BuiltIn { DEFAULT_HOLD } else { Duration::ZERO }))
 }
 
 /// Returns `None` if interrupted.

@@ -9,11 +9,11 @@ use drills::report::{compare, files, text::Colours};
 const USAGE: &str = "\
 Usage: causeway drill compare [options] BEFORE AFTER
 
-  Shows which limits were met in the first run and exceeded in the second, and
+  Shows which limits were met in the first run and not in the second, and
   how the measured values changed, the largest changes first. BEFORE and AFTER
   are each a report.json or a directory of reports. Repeated runs of a drill on
   the same plan are compared by their median. Exits with 2 if a limit that was
-  met before is now exceeded.
+  met before is now exceeded or not tested.
 
 Options:
 ";

@@ -4,15 +4,15 @@
 use std::{env, net::SocketAddr, time::Duration};
 
 use answers::{
+    OpenEnum,
     drain::{DrainAnswer, DrainStatus},
     readiness::{Finding, PracticeResult},
 };
 use anyhow::{Context, anyhow, bail};
 use cli::interrupt::Interrupt;
 use drills::{
-    drill::external,
     http_client::HttpClient,
-    report::{DrillReport, LimitResult},
+    report::{DrillReport, LimitResult, Measurement},
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::sleep;
@@ -44,11 +44,10 @@ pub(super) async fn run(
     let default = configured.as_deref().filter(|address| !address.is_empty());
     let default = default.unwrap_or(DEFAULT_AGENT);
     let urls = if urls.is_empty() { vec![default] } else { urls.to_vec() };
-    let (http, agents) = against::connect(context, &urls).await?;
-    let Some(agent) = agents.first().copied() else { bail!("no agent: set -against") };
-    let practice = Practice { http, agent, dc };
-    // Fail before anything has moved if the token does not permit the clients of the drill.
-    external::discover(&practice.http, &agents).await?;
+    // This fails before anything has moved if the token does not permit the clients of the drill.
+    let federation = against::discover(context, &urls).await?;
+    let Some(agent) = federation.agents.first().copied() else { bail!("no agent: set -against") };
+    let practice = Practice { http: federation.http.clone(), agent, dc };
     let before = practice.result().await?;
     practice.start(context).await?;
     let about = "Lookups behave as if a datacenter were lost";
@@ -64,7 +63,7 @@ pub(super) async fn run(
             sleep(POLL_INTERVAL).await;
         }
     };
-    let report = against::monitor(context, &urls, ("practice", about), interrupt, end).await;
+    let report = against::monitor(context, &federation, ("practice", about), interrupt, end).await;
     let ended = practice.end().await.with_context(|| {
         format!("the practice may still be running: end it with `causeway federation return {dc}`")
     });
@@ -72,9 +71,8 @@ pub(super) async fn run(
     for _ in 0..RESULT_POLLS {
         let latest = practice.result().await?;
         if let Some(result) = latest.filter(|result| Some(result) != before.as_ref()) {
-            let limit = limit(dc, &result);
-            report.passed &= limit.met;
-            report.limits.insert(0, limit);
+            report.add_limits([limit(dc, &result)]);
+            report.limits.rotate_right(1);
             return Ok(report);
         }
         sleep(POLL_INTERVAL).await;
@@ -146,10 +144,11 @@ impl Practice<'_> {
 fn limit(dc: &str, result: &PracticeResult) -> LimitResult {
     let PracticeResult { outcome, reason, .. } = result;
     let separator = if reason.is_empty() { "" } else { ": " };
-    LimitResult {
-        what: format!("the loss of {dc} is practised"),
-        limit: "passed".to_owned(),
-        measured: format!("{outcome}{separator}{reason}"),
-        met: *outcome == PracticeOutcome::Passed,
-    }
+    let text = format!("{outcome}{separator}{reason}");
+    let found = match outcome {
+        OpenEnum::Known(PracticeOutcome::Passed) => Measurement::Within(text),
+        OpenEnum::Known(PracticeOutcome::Failed) => Measurement::Beyond(text),
+        _ => Measurement::Missing(text),
+    };
+    LimitResult::new(format!("the loss of {dc} is practised"), "passed", found).as_headline()
 }

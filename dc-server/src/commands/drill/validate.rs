@@ -9,7 +9,7 @@ use drills::{
     drill::script::DrillScript,
 };
 
-use super::{file_task, parse_for_plan};
+use super::{federation::parse_for_plan, file_task};
 
 pub(super) fn run(args: &ParsedArgs, file: &str) -> anyhow::Result<ExitCode> {
     let task = file_task(file)?;
@@ -18,7 +18,10 @@ pub(super) fn run(args: &ParsedArgs, file: &str) -> anyhow::Result<ExitCode> {
     ensure!(has_steps || probes > 0, "{file} has no [[step]] and no [[probe]]");
     if probes == 0 {
         let hint = || format!("{file} (for a Compose project, add -compose=FILE)");
-        let (plan_name, _, _) = parse_for_plan(args, &task).with_context(hint)?;
+        let (plan_name, plan, mut script) = parse_for_plan(args, &task).with_context(hint)?;
+        for step in script.fit_to_plan(&plan) {
+            println!("A step cannot be run, so the drill will not pass: {step}");
+        }
         println!("{file} is valid for the plan {plan_name}.");
         return Ok(ExitCode::SUCCESS);
     }

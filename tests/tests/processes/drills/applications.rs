@@ -21,6 +21,7 @@ name = "orders"
 write = { command = ["touch", "store/{record}"] }
 list = { command = "ls store twice" }
 timeout = "10s"
+reconcile = "1s"
 
 [[step]]
 break = "kill"
@@ -33,7 +34,8 @@ within = "1s"
 
 /// Moves one of the oldest records to each of these directories. Only those in `away` come back.
 const INJECT: &str = "for to in lost lost away; do mv store/$(ls store | head -1) $to; done; \
-                      cp store/$(ls store | head -1) twice; echo $CAUSEWAY_FAULT $CAUSEWAY_TARGETS >injected";
+                      cp store/$(ls store | head -1) twice; echo $CAUSEWAY_FAULT $CAUSEWAY_TARGETS >injected; \
+                      echo done: moved";
 const CLEAR: &str = "cp away/* store; touch cleared";
 
 fn start(dir: &Path, run: &TopologyRun, flags: &[&str]) -> Child {
@@ -70,7 +72,10 @@ fn the_report_names_exactly_the_records_that_the_fault_took() {
     for (field, name) in [("lost", "lost"), ("missing", "away"), ("duplicates", "twice")] {
         assert_eq!(report["records"][0][field], records(&dir.join(name)), "{field}");
     }
-    assert!(report["findings"][0].as_str().unwrap().starts_with("Left out: expect"), "{report}");
+    let step = report["bounds"].as_array().unwrap().last().unwrap();
+    assert!(step["what"].as_str().unwrap().starts_with("step: expect"), "{report}");
+    assert_eq!(step["verdict"], "not-tested");
+    assert_eq!(report["broken"][0]["effect"], r#"-inject printed "done: moved""#);
     let page = fs::read_to_string(dir.join("reports/mine/report.html")).unwrap();
     assert!(page.contains("orders lost 2 of") && page.contains("Probe orders"), "{page}");
 }
@@ -97,4 +102,6 @@ fn a_probe_that_fails_before_the_first_fault_stops_the_drill() {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(errors.contains("/v1/kv/missing fails before the first fault"), "{errors}");
     assert!(!output.status.success() && !dir.join("injected").exists());
+    let junit = fs::read_to_string(dir.join("reports/mine/junit.xml")).unwrap();
+    assert!(junit.contains(r#"<error type="not-tested""#), "{junit}");
 }

@@ -1,8 +1,9 @@
 //! Starts a companion, and sends it orders.
 
-use std::{collections::BTreeMap, io, process::Stdio, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, net::IpAddr, process::Stdio, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     process::{Child, ChildStdin, Command},
@@ -12,7 +13,10 @@ use tokio::{
 
 use super::{Order, OrderResult, image::CompanionImage, shaper::ImpairedRoute};
 use crate::{
-    application::request::{NetworkRequest, timed_out},
+    application::{
+        evidence::PacketCounts,
+        request::{NetworkRequest, Reply, timed_out},
+    },
     processes::containers::ENGINE,
 };
 
@@ -65,6 +69,7 @@ impl CompanionConnection {
         image: &CompanionImage,
         role: CompanionRole<'_>,
     ) -> io::Result<Self> {
+        let _permit = image.starts.acquire().await;
         let mut command = Command::new(ENGINE);
         command.args(["run", "--rm", "--interactive", "--pull=never", "--log-driver=none"]);
         command.args(["--read-only", "--cap-drop=ALL", "--label=causeway.drill=companion"]);
@@ -86,7 +91,7 @@ impl CompanionConnection {
         tokio::spawn(write_orders(child.stdin.take(), queued));
         let waiting = connection.waiting.clone();
         tokio::spawn(async move { exited.send(Some(read_answers(child, &waiting).await)) });
-        connection.order(&Order::Ping, START_TIMEOUT).await.map_err(io::Error::other)?;
+        connection.order::<()>(&Order::Ping, START_TIMEOUT).await.map_err(io::Error::other)?;
         Ok(connection)
     }
 
@@ -94,7 +99,7 @@ impl CompanionConnection {
         &self,
         request: &NetworkRequest,
         within: Duration,
-    ) -> OrderResult {
+    ) -> Result<Reply, String> {
         self.order(&Order::Send(request.clone(), within), within + ORDER_TIMEOUT).await
     }
 
@@ -102,7 +107,14 @@ impl CompanionConnection {
         &self,
         routes: Vec<ImpairedRoute>,
     ) -> Result<(), String> {
-        self.order(&Order::Impair(routes), ORDER_TIMEOUT).await.map(drop)
+        self.order(&Order::Impair(routes), ORDER_TIMEOUT).await
+    }
+
+    /// Returns the packets that were dropped or delayed since the last call, by their destination.
+    pub(in crate::application) async fn take_counts(
+        &self,
+    ) -> Result<BTreeMap<IpAddr, PacketCounts>, String> {
+        self.order(&Order::TakeCounts, ORDER_TIMEOUT).await
     }
 
     pub(in crate::application) fn has_exited(&self) -> bool {
@@ -123,7 +135,11 @@ impl CompanionConnection {
         errors.filter(|it| !it.is_empty()).unwrap_or_else(|| "the companion has exited".to_owned())
     }
 
-    async fn order(&self, order: &Order, within: Duration) -> OrderResult {
+    async fn order<T: DeserializeOwned>(
+        &self,
+        order: &Order,
+        within: Duration,
+    ) -> Result<T, String> {
         let (sender, answer) = oneshot::channel();
         let id = {
             let mut waiting = self.waiting.lock();
@@ -144,7 +160,9 @@ impl CompanionConnection {
         };
         let result = timeout(within, exchange).await;
         self.waiting.lock().senders.remove(&id);
-        result.unwrap_or_else(|_| Err(timed_out(within)))
+        let value = result.unwrap_or_else(|_| Err(timed_out(within)))?;
+        serde_json::from_value(value)
+            .map_err(|error| format!("invalid answer of a companion: {error}"))
     }
 }
 

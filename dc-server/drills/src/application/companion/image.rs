@@ -5,16 +5,17 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use certs::https::system_ca_file;
 use tempfile::NamedTempFile;
-use tokio::process::Command;
+use tokio::{process::Command, sync::Semaphore};
 
 use crate::{
     VERSION,
     compose::elf::{self, Linkage},
-    processes::containers::{docker, run_command},
+    processes::containers::{CONCURRENT_COMMANDS_MAX, docker, run_command},
 };
 
 const NAME: &str = "causeway-companion";
@@ -22,6 +23,8 @@ const NAME: &str = "causeway-companion";
 #[derive(Debug, Clone)]
 pub(in crate::application) struct CompanionImage {
     tag: String,
+    /// Limits the companions that start at the same time.
+    pub(super) starts: Arc<Semaphore>,
 }
 
 impl CompanionImage {
@@ -30,7 +33,7 @@ impl CompanionImage {
         let program = fs::read(executable)?;
         let tag = format!("{NAME}:{VERSION}-{:08x}", crc32fast::hash(&program));
         if docker(["image", "inspect", &tag]).await.is_ok() {
-            return Ok(Self { tag });
+            return Ok(Self::tagged(tag));
         }
         let mut files = vec![(PathBuf::from("/causeway"), executable.to_owned())];
         files.extend(system_ca_file().map(|file| (file.clone(), file)));
@@ -41,7 +44,11 @@ impl CompanionImage {
         }
         let archive = pack(&files)?;
         docker(["import", &archive.path().to_string_lossy(), &tag]).await?;
-        Ok(Self { tag })
+        Ok(Self::tagged(tag))
+    }
+
+    pub(in crate::application) fn tagged(tag: String) -> Self {
+        Self { tag, starts: Arc::new(Semaphore::new(CONCURRENT_COMMANDS_MAX)) }
     }
 
     /// Returns the end of a `docker run` command.

@@ -22,7 +22,10 @@ use tokio_tun::Tun;
 use topology::link::LinkQuality;
 
 use super::netlink::{self, HostRoute};
-use crate::processes::relay::link::{HEADERS_LEN, PacketFate, SimulatedLink};
+use crate::{
+    application::evidence::PacketCounts,
+    processes::relay::link::{HEADERS_LEN, PacketFate, SimulatedLink},
+};
 
 /// The socket sends packets with their IP header.
 const IPPROTO_RAW: i32 = 255;
@@ -50,6 +53,8 @@ pub(super) struct Shaper {
     /// Delayed packets by their arrival, and by their order. Each link limits its number.
     delayed: BTreeMap<(Duration, u64), Vec<u8>>,
     packets: u64,
+    /// By destination.
+    counts: BTreeMap<IpAddr, PacketCounts>,
     /// The devices whose filter was loosened, each with its former mode.
     filters: BTreeMap<u32, u32>,
 }
@@ -74,8 +79,12 @@ impl Shaper {
         let tun =
             tun.map_err(|error| io::Error::other(format!("cannot create a TUN device: {error}")))?;
         let tun = tun.into_iter().next().ok_or(io::ErrorKind::NotFound)?;
-        let (paths, delayed, filters) = Default::default();
-        Ok(Self { tun, start: Instant::now(), paths, delayed, packets: 0, filters })
+        let (paths, delayed, counts, filters) = Default::default();
+        Ok(Self { tun, start: Instant::now(), paths, delayed, packets: 0, counts, filters })
+    }
+
+    pub(super) fn take_counts(&mut self) -> BTreeMap<IpAddr, PacketCounts> {
+        std::mem::take(&mut self.counts)
     }
 
     /// Replaces all impairments.
@@ -138,13 +147,18 @@ impl Shaper {
         let Some(path) = self.paths.get_mut(&to) else { return };
         let ImpairedRoute { udp, other, .. } = path.impairment;
         path.link.set_quality(if protocol == IPPROTO_UDP { udp } else { other });
-        match path.link.send(self.start.elapsed(), packet.len().saturating_sub(HEADERS_LEN)) {
+        let counts = self.counts.entry(to).or_default();
+        let fate = path.link.send(self.start.elapsed(), packet.len().saturating_sub(HEADERS_LEN));
+        counts.not_udp +=
+            u64::from(protocol != IPPROTO_UDP && !matches!(fate, PacketFate::Immediate));
+        match fate {
             PacketFate::Immediate => path.send(packet),
             PacketFate::Delayed(arrival) => {
+                counts.delayed += 1;
                 self.packets += 1;
                 self.delayed.insert((arrival, self.packets), packet.to_vec());
             }
-            PacketFate::Dropped => {}
+            PacketFate::Dropped => counts.dropped += 1,
         }
     }
 

@@ -6,7 +6,7 @@ use topology::{Datacenter, link::LinkQuality};
 
 use super::members::{self, Member};
 use crate::{
-    application::companion::shaper::ImpairedRoute,
+    application::{companion::shaper::ImpairedRoute, target::Obstacle},
     drill::script::{DrillFault, NodeSelector},
 };
 
@@ -34,13 +34,15 @@ pub(super) struct Impairment {
 }
 
 impl Action {
-    /// Translates a fault, or says why it does not apply.
+    /// Translates a fault, or says why it cannot be injected.
     pub(super) fn of(
         fault: &DrillFault,
         members: &[Member],
         leaders: &BTreeMap<Datacenter, String>,
-    ) -> Result<Self, String> {
-        let select = |selectors: &[NodeSelector]| members::select(members, selectors, leaders);
+    ) -> Result<Self, Obstacle> {
+        let select = |selectors: &[NodeSelector]| {
+            members::select(members, selectors, leaders).map_err(Obstacle::DoesNotApply)
+        };
         let nodes = match fault {
             DrillFault::Nodes { nodes, .. } => nodes,
             DrillFault::Link { from, to, both, quality, .. } => {
@@ -56,7 +58,7 @@ impl Action {
             if datacenters.is_subset(&own) && own.len() > datacenters.len() {
                 Ok(Self::Drain(datacenters, parameters))
             } else {
-                Err("it needs agents in that datacenter and in another one".to_owned())
+                does_not_apply("it needs agents in that datacenter and in another one")
             }
         };
         match fault.kind().name {
@@ -65,8 +67,9 @@ impl Action {
             "freeze" => Ok(Self::Pause(select(nodes)?)),
             "block-applications" => {
                 let is_remote = |dc: &Datacenter| nodes.iter().all(|selector| selector.dc != *dc);
-                let remote = (0..members.len())
-                    .filter(|it| members[*it].place.as_ref().is_some_and(is_remote));
+                let remote = (0..members.len()).filter(|it| {
+                    members[*it].has_run && members[*it].place.as_ref().is_some_and(is_remote)
+                });
                 let cut =
                     Impairment::new(members, &select(nodes)?, &remote.collect(), LinkQuality::CUT)?;
                 Ok(Self::Impair(Impairment { spares_causeway: true, ..cut }))
@@ -75,14 +78,14 @@ impl Action {
                 let mut agents = select(nodes)?;
                 agents.retain(|index| members[*index].agent.is_some());
                 if agents.is_empty() {
-                    Err("it selects no agent".to_owned())
+                    does_not_apply("it selects no agent")
                 } else {
                     Ok(Self::Maintenance(agents))
                 }
             }
             "drain-lookups" => drain("over=20s"),
             "practise-loss" => drain("practice&expires=10s"),
-            _ => Err("it only exists in a test federation".to_owned()),
+            _ => does_not_apply("it only exists in a test federation"),
         }
     }
 
@@ -128,35 +131,47 @@ impl Impairment {
         from: &BTreeSet<usize>,
         to: &BTreeSet<usize>,
         quality: LinkQuality,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Obstacle> {
         let owners = |selected: &BTreeSet<usize>| {
             let owner = |index: &usize| {
                 let member = &members[*index];
                 let owner = members.iter().position(|owner| owner.id() == member.network());
                 let owner = owner.filter(|owner| !members[*owner].container.uses_host_network());
                 owner.ok_or_else(|| {
-                    format!("{} has no network of its own in the project", member.name)
+                    Obstacle::CannotInject(format!(
+                        "{} has no network of its own in the project",
+                        member.name
+                    ))
                 })
             };
-            selected.iter().map(owner).collect::<Result<BTreeSet<usize>, String>>()
+            selected.iter().map(owner).collect::<Result<BTreeSet<usize>, Obstacle>>()
         };
         let from = owners(from)?;
         let to = &owners(to)? - &from;
         if to.is_empty() {
-            return Err("no container is on the other side".to_owned());
+            return does_not_apply("no container is on the other side");
         }
         Ok(Self { from, to, both: true, quality, spares_causeway: false })
     }
 
-    fn covers(&self, sender: usize, receiver: usize) -> bool {
+    pub(super) fn covers(&self, sender: usize, receiver: usize) -> bool {
         let leads = |from, to| self.from.contains(&from) && self.to.contains(&to);
         leads(sender, receiver) || (self.both && leads(receiver, sender))
+    }
+
+    /// Returns the owners of the networks on both sides.
+    pub(super) fn ends(&self) -> BTreeSet<usize> {
+        &self.from | &self.to
     }
 
     /// Returns the members whose packets it impairs.
     pub(super) fn senders(&self) -> impl Iterator<Item = usize> {
         self.from.iter().chain(self.to.iter().filter(|_| self.both)).copied()
     }
+}
+
+fn does_not_apply<T>(reason: &str) -> Result<T, Obstacle> {
+    Err(Obstacle::DoesNotApply(reason.to_owned()))
 }
 
 /// Returns the impaired routes of one member. Where faults overlap, a cut wins, and otherwise the later one.

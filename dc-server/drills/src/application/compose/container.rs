@@ -1,13 +1,12 @@
 //! The containers of a Compose project, as Docker describes them.
 //!
-//! The Compose file is never read. Compose labels each container with its project and its files, so profiles, variables
-//! and overrides are already applied.
+//! Compose labels each container with its project and its files, so profiles, variables and overrides are already applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs, io,
     net::IpAddr,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use serde::Deserialize;
@@ -17,6 +16,13 @@ use crate::{application::ApplicationError, processes::containers::docker};
 
 const PROJECT_LABEL: &str = "com.docker.compose.project";
 
+/// Selects the containers of services. Compose also writes the label of the project into the images that it builds, and
+/// so into every container that someone starts from them. Killing one of `docker-compose run --rm` would remove its volumes.
+const SERVICE_FILTER: &str = "--filter=label=com.docker.compose.oneoff=False";
+
+/// A container may be removed between the two commands that list containers.
+const LIST_TRIES: usize = 3;
+
 /// Names of the program in containers.
 const PROGRAMS: [&str; 2] = ["causeway", "consul"];
 
@@ -25,6 +31,14 @@ const PROGRAMS: [&str; 2] = ["causeway", "consul"];
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Container {
     pub(super) id: String,
+    /// The program that it was started with, and its arguments.
+    #[serde(default)]
+    path: String,
+    #[serde(default)]
+    args: Vec<String>,
+    /// The ID of its image.
+    #[serde(default)]
+    pub(super) image: String,
     pub(super) state: ContainerState,
     config: Config,
     host_config: HostConfig,
@@ -75,6 +89,8 @@ struct Endpoint {
     v4: String,
     #[serde(rename = "GlobalIPv6Address", default)]
     v6: String,
+    #[serde(rename = "Aliases", default)]
+    aliases: Option<Vec<String>>,
 }
 
 /// A process of Causeway in a container.
@@ -94,6 +110,18 @@ impl Container {
         self.label("com.docker.compose.service").unwrap_or(&self.id)
     }
 
+    pub(super) fn project(&self) -> &str {
+        self.label(PROJECT_LABEL).unwrap_or_default()
+    }
+
+    /// Returns the directory of its project, and the files from which it was created.
+    pub(super) fn compose_files(&self) -> Option<(&Path, Vec<PathBuf>)> {
+        let dir = Path::new(self.label(&format!("{PROJECT_LABEL}.working_dir"))?);
+        let names = self.label(&format!("{PROJECT_LABEL}.config_files"))?.split(',');
+        let files = names.map(|name| locations(dir, name).find(|file| file.exists()));
+        Some((dir, files.collect::<Option<_>>()?))
+    }
+
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
         self.config.env.iter().flatten().find_map(|it| it.strip_prefix(name)?.strip_prefix('='))
     }
@@ -101,6 +129,17 @@ impl Container {
     /// Tells whether it has processes, which may be paused.
     pub(super) fn is_running(&self) -> bool {
         self.state.running && !self.state.restarting
+    }
+
+    /// Tells whether it runs, or Docker is about to restart it.
+    pub(super) fn is_alive(&self) -> bool {
+        self.state.running
+    }
+
+    /// Returns its description after it has been removed.
+    pub(super) fn removed(&self) -> Self {
+        let state = ContainerState { running: false, paused: false, ..self.state.clone() };
+        Self { state, network_settings: NetworkSettings::default(), ..self.clone() }
     }
 
     /// `None` without a health check.
@@ -126,9 +165,20 @@ impl Container {
         endpoints.flat_map(|it| [&it.v4, &it.v6]).filter_map(|text| text.parse().ok())
     }
 
-    /// Looks at the processes, because an entry point may be a script.
-    pub(super) async fn causeway_process(&self) -> io::Result<Option<CausewayProcess>> {
-        Ok(docker(["top", &self.id, "-o", "pid,args"]).await?.lines().find_map(causeway_process))
+    /// Returns the names for which Docker's DNS answers with its address, each with the network.
+    pub(super) fn aliases(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.network_settings.networks.iter().flatten().flat_map(|(network, endpoint)| {
+            endpoint.aliases.iter().flatten().map(move |alias| (network.as_str(), alias.as_str()))
+        })
+    }
+
+    /// Looks at the processes, because an entry point may be a script. Rootless Docker without cgroups cannot list them,
+    /// and then the command of the container decides.
+    pub(super) async fn causeway_process(&self) -> Option<CausewayProcess> {
+        match docker(["top", &self.id, "-o", "pid,args"]).await {
+            Ok(processes) => processes.lines().find_map(causeway_process),
+            Err(_) => causeway_process(&format!("1 {} {}", self.path, self.args.join(" "))),
+        }
     }
 }
 
@@ -149,51 +199,58 @@ fn causeway_process(line: &str) -> Option<CausewayProcess> {
     }
 }
 
-/// Returns the IDs of all containers with a label, whether they run or not.
-pub(super) async fn with_label(label: &str) -> io::Result<Vec<String>> {
-    let listed =
-        docker(["ps", "--all", "--quiet", "--no-trunc", &format!("--filter=label={label}")])
-            .await?;
-    Ok(listed.lines().map(str::to_owned).collect())
-}
-
-pub(super) async fn inspect(ids: &[String]) -> io::Result<Vec<Container>> {
-    if ids.is_empty() {
-        return Ok(Vec::new());
+/// Returns the containers that match these options of `docker ps`, whether they run or not.
+pub(super) async fn list(filters: &[&str]) -> io::Result<Vec<Container>> {
+    let mut tries = 0;
+    loop {
+        let ids = docker([&["ps", "--all", "--quiet", "--no-trunc"], filters].concat()).await?;
+        if ids.trim().is_empty() {
+            return Ok(Vec::new());
+        }
+        tries += 1;
+        match docker(["container", "inspect"].into_iter().chain(ids.lines())).await {
+            Ok(described) => return Ok(serde_json::from_str(&described)?),
+            Err(error) if tries == LIST_TRIES => return Err(error),
+            Err(_) => {}
+        }
     }
-    let ids = ids.iter().map(String::as_str);
-    Ok(serde_json::from_str(&docker(["container", "inspect"].into_iter().chain(ids)).await?)?)
 }
 
-/// Returns the containers of the services. Killing one of `docker-compose run --rm` would remove its volumes.
+/// Returns the containers of the services of a project.
 pub(super) async fn of_project(project: &str) -> io::Result<Vec<Container>> {
-    let mut all = inspect(&with_label(&format!("{PROJECT_LABEL}={project}")).await?).await?;
-    all.retain(|it| it.label("com.docker.compose.oneoff") != Some("True"));
+    list(&[&format!("--filter=label={PROJECT_LABEL}={project}"), SERVICE_FILTER]).await
+}
+
+pub(super) async fn of_projects(projects: &[String]) -> io::Result<Vec<Container>> {
+    let mut all = Vec::new();
+    for project in projects {
+        all.extend(of_project(project).await?);
+    }
     Ok(all)
 }
 
-/// Returns the name of the project that was started from a file, or in a directory. `preferred` selects among several.
-pub(super) async fn find_project(
-    path: &Path,
-    preferred: Option<&str>,
-) -> Result<String, ApplicationError> {
+/// Returns the names of the projects that were started from a file, or in a directory. There is at least one.
+pub(super) async fn find_projects(path: &Path) -> Result<Vec<String>, ApplicationError> {
     let error = |text: String| ApplicationError::Project(format!("{}: {text}", path.display()));
     let path = fs::canonicalize(path).map_err(|source| error(source.to_string()))?;
     let labels = ["", ".working_dir", ".config_files"]
         .map(|it| format!("{{{{.Label \"{PROJECT_LABEL}{it}\"}}}}"));
-    let filter = format!("--filter=label={PROJECT_LABEL}");
     let format = labels.join("\t");
-    let listed = docker(["ps", "--all", &filter, "--format", &format]).await?;
+    let listed = docker(["ps", "--all", SERVICE_FILTER, "--format", &format]).await?;
     let names: BTreeSet<&str> = listed.lines().filter_map(|line| project_of(line, &path)).collect();
-    let names = Vec::from_iter(names);
-    match (names.as_slice(), preferred) {
-        (_, Some(name)) if names.contains(&name) => Ok(name.to_owned()),
-        ([name], None) => Ok((*name).to_owned()),
-        ([], _) => Err(error(
+    if names.is_empty() {
+        return Err(error(
             "no container was started from it: run docker-compose up -d, or name the project with -project and without -compose".to_owned(),
-        )),
-        _ => Err(error(format!("choose one of its projects with -project: {}", names.join(", ")))),
+        ));
     }
+    Ok(names.into_iter().map(str::to_owned).collect())
+}
+
+/// Returns where a file of a project may be. Version 1 of Compose keeps the names as they were typed, relative to the shell.
+fn locations(dir: &Path, name: &str) -> impl Iterator<Item = PathBuf> {
+    let file = Path::new(name);
+    let beside = file.file_name().filter(|_| file.is_relative()).map(|name| dir.join(name));
+    [dir.join(file)].into_iter().chain(beside)
 }
 
 /// Returns the project of a line with name, directory and files, if it belongs to a path.
@@ -201,12 +258,7 @@ fn project_of<'a>(line: &'a str, path: &Path) -> Option<&'a str> {
     let mut parts = line.split('\t');
     let name = parts.next()?;
     let dir = Path::new(parts.next()?);
-    let files = parts.next()?;
-    // Version 1 of Compose keeps the names as they were typed, relative to the shell.
-    let files = files.split(',').map(Path::new).flat_map(|file| {
-        let beside = file.file_name().filter(|_| file.is_relative()).map(|name| dir.join(name));
-        beside.into_iter().chain([dir.join(file)])
-    });
+    let files = parts.next()?.split(',').flat_map(|name| locations(dir, name));
     let mut candidates = files.chain([dir.to_owned()]);
     candidates.any(|it| fs::canonicalize(it).is_ok_and(|it| it == path)).then_some(name)
 }

@@ -1,22 +1,26 @@
-//! Finds out what runs in a project, and in which datacenter.
+//! Finds out what runs in the projects, and in which datacenter.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use futures::future::{join_all, try_join_all};
+use futures::{StreamExt, future::join_all, stream};
 use time::OffsetDateTime;
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 
 use super::{
-    attach,
     container::{self, Container},
-    members::{self, DATACENTER_LABEL, Member},
+    inspection::attach_companions,
+    members::{self, CompanionNeed, DATACENTER_LABEL, Member},
 };
-use crate::application::{
-    ApplicationError,
-    agent::AgentError,
-    companion::{connection::CompanionRole, image::CompanionImage},
-    target::ApplicationLayout,
+use crate::{
+    application::{
+        ApplicationError, agent::AgentError, companion::image::CompanionImage,
+        target::ApplicationLayout,
+    },
+    processes::containers::CONCURRENT_COMMANDS_MAX,
 };
 
 /// How long an application may need after the start of its last container.
@@ -26,85 +30,139 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct DiscoveredProject {
     pub(super) members: Vec<Member>,
-    stopped: Vec<String>,
     /// Agents that have a label, but cannot be asked.
-    notes: Vec<String>,
-    started_by: Instant,
+    pub(super) notes: Vec<String>,
+    pub(super) started_by: Instant,
 }
 
 /// Only reads. `started_by` is extended if containers have just started.
 pub(super) async fn discover(
-    project: &str,
+    projects: &[String],
     image: &CompanionImage,
     token: Option<&str>,
     started_by: Instant,
 ) -> Result<DiscoveredProject, ApplicationError> {
-    let containers = container::of_project(project).await?;
-    let last_start = containers.iter().filter_map(Container::started_at).max();
-    let age = last_start.map(|at| (OffsetDateTime::now_utc() - at).try_into().unwrap_or_default());
-    let started_by =
-        started_by.max(Instant::now() + START_TIME.saturating_sub(age.unwrap_or(START_TIME)));
-    let is_active = |it: &Member| it.container.is_running() && !it.container.state.paused;
-    let (mut members, stopped): (Vec<_>, Vec<_>) =
-        Member::from_containers(containers)?.into_iter().partition(is_active);
-    if members.is_empty() {
+    let mut members = Member::from_containers(container::of_projects(projects).await?)?;
+    let is_stopped = |project: &&String| {
+        !members.iter().any(|it| it.has_run && it.container.project() == *project)
+    };
+    if let Some(project) = projects.iter().find(is_stopped) {
         let text =
             format!("no container of the project {project} is running: run docker-compose up -d");
         return Err(ApplicationError::Project(text));
     }
-    let processes = try_join_all(members.iter().map(|it| it.container.causeway_process())).await?;
-    for (member, process) in members.iter_mut().zip(processes) {
-        member.process = process;
-    }
-    let answers = join_all(members.iter().map(async |member| {
-        if !member.has_agent_process() {
-            return Ok(None);
+
+    let started_by = started_by.max(start_deadline(&members));
+    let notes = find_agents(&mut members, image, token, started_by).await?;
+    Ok(DiscoveredProject { members, notes, started_by })
+}
+
+/// Returns until when the containers may still be starting.
+pub(super) fn start_deadline(members: &[Member]) -> Instant {
+    let last_start =
+        members.iter().map(|member| &member.container).filter_map(Container::started_at).max();
+    let age = last_start.map(|at| (OffsetDateTime::now_utc() - at).try_into().unwrap_or_default());
+    Instant::now() + START_TIME.saturating_sub(age.unwrap_or(START_TIME))
+}
+
+/// Looks for agents in the running containers that are new or have no datacenter, and asks the agents for theirs. Returns
+/// notes about labelled agents that cannot be asked.
+pub(super) async fn find_agents(
+    members: &mut [Member],
+    image: &CompanionImage,
+    token: Option<&str>,
+    deadline: Instant,
+) -> Result<Vec<String>, ApplicationError> {
+    // An entry point may start its agent late, so one look at a container without a datacenter is not enough.
+    let may_have_new_agent = |it: &Member| {
+        it.container.is_running()
+            && !it.container.state.paused
+            && (!it.is_examined || it.place.is_none())
+    };
+    let candidates =
+        Vec::from_iter((0..members.len()).filter(|index| may_have_new_agent(&members[*index])));
+    let processes =
+        stream::iter(&candidates).map(|index| members[*index].container.causeway_process());
+    let processes: Vec<_> = processes.buffered(CONCURRENT_COMMANDS_MAX).collect().await;
+    for (index, process) in candidates.iter().zip(processes) {
+        let member = &mut members[*index];
+        (member.process, member.is_examined) = (process, true);
+        if member.has_agent_process() {
+            member.require(CompanionNeed::Requests);
         }
-        attach(member, image, CompanionRole::Requests(member.id())).await?;
+    }
+    attach_companions(members, image).await.map_err(ApplicationError::Project)?;
+
+    let agents =
+        Vec::from_iter(candidates.into_iter().filter(|index| members[*index].has_agent_process()));
+    let answers = join_all(agents.iter().map(async |index| {
+        let member = &members[*index];
         let owner = members.iter().find(|owner| owner.id() == member.network()).unwrap_or(member);
         loop {
             match member.identify(owner.container.addresses().collect(), token).await {
-                Err(AgentError::Other(_)) if Instant::now() < started_by => {
+                Err(AgentError::Other(_)) if Instant::now() < deadline => {
                     sleep(RETRY_INTERVAL).await
                 }
-                answer => return answer.map(Some),
+                answer => return answer,
             }
         }
     }));
     let answers = answers.await;
+
     let mut notes = Vec::new();
-    for (member, answer) in members.iter_mut().zip(answers) {
+    for (index, answer) in agents.into_iter().zip(answers) {
+        let member = &mut members[index];
         match answer {
-            Ok(agent) => member.agent = agent,
+            Ok(agent) => member.agent = Some(agent),
             Err(reason) if member.place.is_some() => {
                 notes.push(format!("The agent {} is not observed: {reason}", member.name));
             }
-            Err(error @ AgentError::Denied(_)) => {
-                return Err(ApplicationError::Agent {
-                    agent: member.name.clone(),
-                    reason: error.to_string(),
-                });
-            }
-            Err(reason) => {
-                let reason = format!(
-                    "{reason}. If its HTTP API has another port, set CONSUL_HTTP_ADDR in its container. \
-                     With the label {DATACENTER_LABEL}, the drill runs without asking it"
-                );
-                return Err(ApplicationError::Agent { agent: member.name.clone(), reason });
-            }
+            Err(error) => return Err(unplaced_agent(member, &error)),
         }
     }
-    members::place_agents(&mut members);
-    members::check_shared_networks(&members)?;
-    let stopped = stopped.into_iter().map(|member| member.name).collect();
-    Ok(DiscoveredProject { members, stopped, notes, started_by })
+    members::place_agents(members);
+    members::check_shared_networks(members)?;
+    Ok(notes)
+}
+
+fn unplaced_agent(member: &Member, error: &AgentError) -> ApplicationError {
+    let reason = match error {
+        AgentError::Denied(_) => error.to_string(),
+        AgentError::Other(_) => format!(
+            "{error}. If its HTTP API has another port, set CONSUL_HTTP_ADDR in its container. \
+             With the label {DATACENTER_LABEL}, the drill runs without asking it"
+        ),
+    };
+    ApplicationError::Agent { agent: member.name.clone(), reason }
+}
+
+/// Warns of names that Docker's DNS resolves to containers in several datacenters.
+fn shared_aliases(members: &[Member]) -> Option<String> {
+    let mut places: BTreeMap<(&str, &str), BTreeSet<&Datacenter>> = BTreeMap::new();
+    for member in members.iter().filter(|member| member.has_run) {
+        for alias in member.container.aliases() {
+            places.entry(alias).or_default().extend(&member.place);
+        }
+    }
+    let shared = places.iter().filter(|(_, datacenters)| datacenters.len() > 1);
+    let shared = Vec::from_iter(BTreeSet::from_iter(shared.map(|((_, alias), _)| *alias)));
+    (!shared.is_empty()).then(|| {
+        format!(
+            "Note that containers in several datacenters have the same name in one network: {}. For callers that use such a \
+             name, Docker's DNS does the failover, and not your application.",
+            shared.join(", ")
+        )
+    })
 }
 
 impl DiscoveredProject {
-    pub(super) fn layout(&self, project: &str) -> ApplicationLayout {
+    pub(super) fn layout(&self, projects: &[String]) -> ApplicationLayout {
         let inventory = members::inventory(&self.members);
+        let (running, stopped): (Vec<_>, Vec<_>) =
+            (0..self.members.len()).partition(|index| self.members[*index].has_run);
+        let running = || running.iter().map(|index| &self.members[*index]);
         let names_in = |place: Option<&Datacenter>| {
-            let there = self.members.iter().filter(|member| member.place.as_ref() == place);
+            let there = running().filter(|member| member.place.as_ref() == place);
             let names = there.map(|member| match &member.agent {
                 Some(_) => format!("{} (agent)", member.name),
                 None => member.name.clone(),
@@ -114,22 +172,25 @@ impl DiscoveredProject {
         let placed = inventory.keys().map(|dc| (dc.as_str(), names_in(Some(dc))));
         let others = [
             ("without a datacenter, left alone", names_in(None)),
-            ("not running, left alone", self.stopped.join(", ")),
+            ("not running, left alone", members::names(&self.members, &stopped)),
         ];
         let rows = placed.chain(others).filter(|(_, names)| !names.is_empty());
         let overview = rows.map(|(place, names)| format!("{place}: {names}"));
-        let count = self.members.iter().filter(|member| member.place.is_some()).count();
+        let count = running().filter(|member| member.place.is_some()).count();
         let datacenters = Vec::from_iter(inventory.keys().map(Datacenter::as_str)).join(", ");
+        let noun = if projects.len() == 1 { "project" } else { "projects" };
+        let name = projects.join(", ");
         ApplicationLayout {
-            name: project.to_owned(),
             description: format!(
-                "The Compose project {project}, with {count} containers in {datacenters}."
+                "The Compose {noun} {name}, with {count} containers in {datacenters}."
             ),
+            name,
             overview: overview.chain(self.notes.clone()).collect(),
             datacenters: inventory.keys().cloned().collect(),
             agents: self.members.iter().filter_map(|member| member.agent.clone()).collect(),
             members: Some(inventory),
             notes: self.notes.clone(),
+            warnings: Vec::from_iter(shared_aliases(&self.members)),
             started_by: self.started_by,
         }
     }

@@ -1,4 +1,4 @@
-//! Carries out the action of a fault, watches that it stays in place, and undoes it.
+//! Carries out the action of a fault, undoes it, and says what it has done.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,18 +8,22 @@ use std::{
 
 use answers::{agent::AgentSelf, catalog::Check, drain::DrainAnswer};
 use api::catalog::NODE_MAINTENANCE;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 use topology::{Datacenter, drain::DrainState};
 
 use super::{
     ComposeTarget, RETRY_INTERVAL,
     actions::{self, Action, Impairment},
+    inspection::attach_companions,
     journal::{JournalEntry, Undo},
-    members::Member,
+    members::{self, CompanionNeed},
 };
 use crate::{
-    application::agent::{Agent, AgentApi},
+    application::{
+        agent::{Agent, AgentApi},
+        evidence::{FaultEvidence, ObservedEffect, PacketCounts},
+    },
     drill::script::DrillFault,
     processes::{containers::docker, control},
 };
@@ -29,8 +33,11 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct ActiveFault {
-    pub(super) what: String,
-    action: Action,
+    pub(super) fault: DrillFault,
+    /// The containers of the leaders at the time of the injection.
+    pub(super) leaders: BTreeMap<Datacenter, String>,
+    pub(super) action: Action,
+    pub(super) packets: PacketCounts,
     entries: Vec<JournalEntry>,
 }
 
@@ -41,37 +48,41 @@ impl ComposeTarget {
         number: usize,
         fault: &DrillFault,
     ) -> Result<BTreeSet<String>, String> {
-        let mut action = Action::of(fault, &self.members, &self.leaders(fault).await?)?;
+        let leaders = self.leaders(fault).await?;
+        let mut action =
+            Action::of(fault, &self.members, &leaders).map_err(|obstacle| obstacle.to_string())?;
         for member in &mut self.members {
             member.should_run |= member.container.is_running();
         }
         let undos = self.narrow(&mut action).await?;
-        let what = fault.to_string();
-        let entries = Vec::new();
-        let mut active = ActiveFault { what, action: action.clone(), entries };
+
+        let mut entries = Vec::new();
         let mut written = Ok(());
-        for undo in undos {
-            let entry =
-                JournalEntry::write(&self.project, &self.image, fault.to_string(), undo).await;
-            written = written.and(entry.map(|entry| active.entries.push(entry)));
+        for (project, undo) in undos {
+            let entry = JournalEntry::write(&project, &self.image, fault.to_string(), undo).await;
+            written = written.and(entry.map(|entry| entries.push(entry)));
         }
-        self.active.insert(number, active);
+        // The packets so far belong to earlier faults.
+        self.count_packets().await;
+        let packets = PacketCounts::default();
+        self.active.insert(
+            number,
+            ActiveFault { fault: fault.clone(), leaders, action: action.clone(), packets, entries },
+        );
         written.map_err(|error| error.to_string())?;
         self.mark_silenced();
-        let command = async |name: &str, all: &BTreeSet<usize>| {
-            let ids = all.iter().map(|index| self.members[*index].id());
-            let done = if all.is_empty() {
-                Ok(String::new())
-            } else {
-                docker([name].into_iter().chain(ids)).await
-            };
-            done.map(drop).map_err(|error| error.to_string())
-        };
+
         match &action {
-            Action::Kill(all) => command("kill", all).await?,
-            Action::Stop(all) => command("stop", all).await?,
-            Action::Pause(all) => command("pause", all).await?,
-            Action::Impair(_) => self.set_routes().await?,
+            Action::Kill(all) => self.silence("kill", all).await?,
+            Action::Stop(all) => self.silence("stop", all).await?,
+            Action::Pause(all) => self.silence("pause", all).await?,
+            Action::Impair(impairment) => {
+                impairment
+                    .senders()
+                    .for_each(|index| self.members[index].require(CompanionNeed::Links));
+                attach_companions(&mut self.members, &self.image).await?;
+                self.set_routes().await?;
+            }
             Action::Maintenance(all) => {
                 let agents = all.iter().filter_map(|index| self.members[*index].agent.as_ref());
                 try_join_all(agents.map(|agent| set_maintenance(&agent.api, true))).await?;
@@ -89,26 +100,52 @@ impl ComposeTarget {
         Ok(action.silences().map(|index| self.members[index].label()).collect())
     }
 
-    /// Takes from an action what is already so, because the drill must not undo that. Returns how to undo the rest.
-    async fn narrow(&self, action: &mut Action) -> Result<Vec<Undo>, String> {
-        let ids = |all: &BTreeSet<usize>| {
-            all.iter().map(|it| self.members[*it].id().to_owned()).collect()
-        };
-        let is_running = |index: &usize| {
-            let stops = |it: &ActiveFault| matches!(&it.action, Action::Kill(all) | Action::Stop(all) if all.contains(index));
-            self.members[*index].container.is_running() && !self.active.values().any(stops)
+    /// Runs a command of Docker on those of the members that are alive.
+    async fn silence(&mut self, command: &str, selected: &BTreeSet<usize>) -> Result<(), String> {
+        let alive =
+            selected.iter().map(|index| &self.members[*index]).filter(|it| it.container.is_alive());
+        let ids = Vec::from_iter(alive.map(|member| member.id()));
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let Err(error) = docker([command].into_iter().chain(ids)).await else { return Ok(()) };
+
+        // Docker also fails for a container that has just exited by itself.
+        let is_in_place = self.refresh().await.is_ok() && self.check_faults().is_ok();
+        if is_in_place { Ok(()) } else { Err(error.to_string()) }
+    }
+
+    /// Tells whether an active fault has stopped a member.
+    fn is_stopped(&self, index: usize) -> bool {
+        let stops = |it: &ActiveFault| matches!(&it.action, Action::Kill(all) | Action::Stop(all) if all.contains(&index));
+        self.active.values().any(stops)
+    }
+
+    /// Takes from an action what is already so, because the drill must not undo that. Returns how to undo the rest, for
+    /// each project.
+    async fn narrow(&self, action: &mut Action) -> Result<Vec<(String, Undo)>, String> {
+        let by_project = |all: &BTreeSet<usize>, undo: fn(Vec<String>) -> Undo| {
+            let mut ids: BTreeMap<String, Vec<String>> = BTreeMap::new();
+            for container in all.iter().map(|index| &self.members[*index].container) {
+                ids.entry(container.project().to_owned()).or_default().push(container.id.clone());
+            }
+            ids.into_iter().map(|(project, ids)| (project, undo(ids))).collect()
         };
         let responds = |index: &usize| {
-            is_running(index) && !self.members[*index].origin.is_down.load(Ordering::Relaxed)
+            let member = &self.members[*index];
+            member.container.is_running() && !member.origin.is_down.load(Ordering::Relaxed)
         };
         Ok(match action {
             Action::Kill(all) | Action::Stop(all) => {
-                all.retain(is_running);
-                vec![Undo::Start(ids(all))]
+                // A container that another fault has stopped stays down until both faults are cleared.
+                all.retain(|index| {
+                    self.members[*index].container.is_alive() || self.is_stopped(*index)
+                });
+                by_project(all, Undo::Start)
             }
             Action::Pause(all) => {
-                all.retain(responds);
-                vec![Undo::Unpause(ids(all))]
+                all.retain(|index| responds(index) || self.is_stopped(*index));
+                by_project(all, Undo::Unpause)
             }
             Action::Impair(_) => Vec::new(),
             Action::Maintenance(all) => {
@@ -119,7 +156,7 @@ impl ComposeTarget {
                         all.remove(&index);
                     }
                 }
-                vec![Undo::EndMaintenance(ids(all))]
+                by_project(all, Undo::EndMaintenance)
             }
             Action::Drain(datacenters, _) => {
                 for dc in datacenters.iter() {
@@ -130,26 +167,97 @@ impl ComposeTarget {
                         ));
                     }
                 }
-                datacenters.iter().cloned().map(Undo::ReturnLookups).collect()
+                let project = &self.projects[0];
+                datacenters
+                    .iter()
+                    .map(|dc| (project.clone(), Undo::ReturnLookups(dc.clone())))
+                    .collect()
             }
         })
     }
 
-    /// Undoes a fault that is no longer in the list of active ones.
-    pub(super) async fn revert(&mut self, fault: &ActiveFault) -> Result<(), String> {
-        for entry in &fault.entries {
-            self.undo(entry).await?;
+    /// Says what a fault has done so far.
+    pub(super) fn evidence(&self, active: &ActiveFault) -> FaultEvidence {
+        let (hit, effect) = match &active.action {
+            Action::Kill(all) => (all.clone(), ObservedEffect::Containers("killed")),
+            Action::Stop(all) => (all.clone(), ObservedEffect::Containers("stopped")),
+            Action::Pause(all) => (all.clone(), ObservedEffect::Containers("paused")),
+            Action::Maintenance(all) => {
+                (all.clone(), ObservedEffect::Containers("turned maintenance mode on in"))
+            }
+            Action::Impair(impairment) => (
+                members::with_dependents(&self.members, &impairment.ends()),
+                ObservedEffect::Packets(active.packets),
+            ),
+            Action::Drain(..) => {
+                return FaultEvidence {
+                    hit: Vec::new(),
+                    spared: Vec::new(),
+                    effect: ObservedEffect::Drain,
+                };
+            }
+        };
+
+        let is_target =
+            |dc: &Datacenter| active.fault.selectors().any(|selector| selector.dc == *dc);
+        let spared =
+            (0..self.members.len()).filter(|index| !hit.contains(index)).filter_map(|index| {
+                let member = &self.members[index];
+                let reason = match &member.place {
+                    Some(dc) if !is_target(dc) => return None,
+                    _ if !member.container.is_running() => "not running",
+                    Some(_) => "not selected",
+                    None => "no datacenter",
+                };
+                Some(format!("{} ({reason})", members::title(&self.members, index)))
+            });
+        let spared = spared.collect();
+        FaultEvidence {
+            hit: hit.iter().map(|index| members::title(&self.members, *index)).collect(),
+            spared,
+            effect,
         }
-        match fault.action {
-            Action::Impair(_) => self.set_routes().await?,
-            _ => drop(self.refresh().await.map_err(|error| error.to_string())?),
-        }
-        self.mark_silenced();
-        Ok(())
     }
 
-    pub(super) async fn undo(&self, entry: &JournalEntry) -> Result<(), String> {
-        entry.undo.restore_containers(&self.project).await.map_err(|error| error.to_string())?;
+    /// Undoes a fault that is no longer in the list of active ones. Returns how long Docker took.
+    pub(super) async fn revert(
+        &mut self,
+        fault: &ActiveFault,
+        report: &dyn Fn(&str),
+    ) -> Result<Duration, String> {
+        let undone = join_all(fault.entries.iter().map(|entry| self.undo(entry, report))).await;
+        let overhead =
+            undone.into_iter().try_fold(Duration::ZERO, |max, time| time.map(|it| max.max(it)))?;
+        match fault.action {
+            Action::Impair(_) => self.set_routes().await?,
+            _ => self.refresh().await.map_err(|error| error.to_string())?,
+        }
+        // A container that was killed while it was frozen returns frozen.
+        let frozen = self.active.values().filter(|it| matches!(it.action, Action::Pause(_)));
+        let frozen = frozen
+            .flat_map(|it| it.action.silences())
+            .filter(|it| !self.members[*it].container.state.paused);
+        self.silence("pause", &frozen.collect()).await?;
+        self.mark_silenced();
+        Ok(overhead)
+    }
+
+    pub(super) async fn undo(
+        &self,
+        entry: &JournalEntry,
+        report: &dyn Fn(&str),
+    ) -> Result<Duration, String> {
+        let still_holds = |id: &str| {
+            self.members
+                .iter()
+                .position(|member| member.id() == id)
+                .is_some_and(|it| self.is_stopped(it))
+        };
+        let overhead = entry
+            .restore_containers(&still_holds, report)
+            .await
+            .map_err(|error| error.to_string())?;
+
         let deadline = Instant::now() + AGENT_TIMEOUT;
         while let Err(reason) = self.restore_agents(&entry.undo).await {
             if Instant::now() >= deadline {
@@ -157,7 +265,8 @@ impl ComposeTarget {
             }
             sleep(RETRY_INTERVAL).await;
         }
-        entry.remove().await.map_err(|error| error.to_string())
+        entry.remove().await.map_err(|error| error.to_string())?;
+        Ok(overhead.unwrap_or_default())
     }
 
     async fn restore_agents(&self, undo: &Undo) -> Result<(), String> {
@@ -194,7 +303,7 @@ impl ComposeTarget {
         }
     }
 
-    fn impairments(&self) -> Vec<&Impairment> {
+    pub(super) fn impairments(&self) -> Vec<&Impairment> {
         let actions = self.active.values().map(|fault| &fault.action);
         actions
             .filter_map(
@@ -206,7 +315,10 @@ impl ComposeTarget {
     /// Gives all companions the routes of the active faults, at the same time.
     pub(super) async fn set_routes(&self) -> Result<(), String> {
         let impairments = self.impairments();
-        let running = self.members.iter().enumerate().filter(|(_, it)| it.container.is_running());
+        let running = self.members.iter().enumerate();
+        // A member that lacks its companion has just exited again.
+        let running =
+            running.filter(|(_, it)| it.container.is_running() && it.missing_companion().is_none());
         let orders = running.map(async |(index, member)| {
             let routes = actions::routes(&self.members, index, &impairments);
             match member.origin.companion.load_full().filter(|it| it.can_impair && !it.has_exited())
@@ -219,25 +331,6 @@ impl ComposeTarget {
             }
         });
         try_join_all(orders).await.map(drop)
-    }
-
-    /// Returns why a fault was no longer in place at the last inspection.
-    pub(super) fn check_faults(&self) -> Result<(), String> {
-        for ActiveFault { what, action, .. } in self.active.values() {
-            for Member { name, container, .. } in
-                action.silences().map(|index| &self.members[index])
-            {
-                if container.is_running() && !container.state.paused {
-                    return Err(format!("{name} runs again during {what}"));
-                }
-            }
-        }
-        for member in self.members.iter().filter(|member| member.container.is_running()) {
-            if member.origin.companion.load().as_ref().is_some_and(|it| it.has_exited()) {
-                return Err(format!("the companion of {} has exited", member.name));
-            }
-        }
-        Ok(())
     }
 
     fn remote_agent(&self, dc: &Datacenter) -> Result<&Agent, String> {

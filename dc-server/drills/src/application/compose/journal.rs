@@ -2,14 +2,15 @@
 //!
 //! Before such a fault is injected, an entry says how to undo it. The entry is a label of a container that never runs, so
 //! it is kept where the fault is, and any later run finds it, whatever its user or its directory. The normal end of a fault
-//! and the clean-up after a crash carry out the same entry.
+//! and the clean-up after a crash carry out the same entry. A fault has an entry in each project that it touches.
 
-use std::io;
+use std::{io, time::Duration};
 
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 use topology::Datacenter;
 
-use super::container;
+use super::{container, startup};
 use crate::{application::companion::image::CompanionImage, processes::containers::docker};
 
 const PROJECT_LABEL: &str = "causeway.drill.project";
@@ -29,6 +30,7 @@ pub(super) enum Undo {
 #[derive(Debug, Clone)]
 pub(super) struct JournalEntry {
     id: String,
+    project: String,
     /// Such as `kill dc2`.
     pub(super) fault: String,
     pub(super) undo: Undo,
@@ -41,21 +43,22 @@ impl JournalEntry {
         fault: String,
         undo: Undo,
     ) -> io::Result<Self> {
-        let project = format!("--label={PROJECT_LABEL}={project}");
+        let owner = format!("--label={PROJECT_LABEL}={project}");
         let label = format!("--label={UNDO_LABEL}={}", serde_json::to_string(&undo)?);
         let name = format!("--label={FAULT_LABEL}={fault}");
-        let options = ["create", "--pull=never", "--network=none", &project, &name, &label];
+        let options = ["create", "--pull=never", "--network=none", &owner, &name, &label];
         let id = docker(options.into_iter().chain(image.arguments())).await?;
-        Ok(Self { id: id.trim().to_owned(), fault, undo })
+        Ok(Self { id: id.trim().to_owned(), project: project.to_owned(), fault, undo })
     }
 
     /// Returns the entries of a project, the newest first.
     pub(super) async fn read_all(project: &str) -> io::Result<Vec<Self>> {
-        let ids = container::with_label(&format!("{PROJECT_LABEL}={project}")).await?;
-        let entries = container::inspect(&ids).await?.into_iter().map(|marker| {
+        let markers =
+            container::list(&[&format!("--filter=label={PROJECT_LABEL}={project}")]).await?;
+        let entries = markers.into_iter().map(|marker| {
             let undo = serde_json::from_str(marker.label(UNDO_LABEL).unwrap_or_default())?;
             let fault = marker.label(FAULT_LABEL).unwrap_or_default().to_owned();
-            Ok(Self { id: marker.id, fault, undo })
+            Ok(Self { id: marker.id, project: project.to_owned(), fault, undo })
         });
         entries.collect()
     }
@@ -67,24 +70,26 @@ impl JournalEntry {
     pub(super) async fn remove(&self) -> io::Result<()> {
         docker(["rm", &self.id]).await.map(drop)
     }
-}
 
-impl Undo {
-    /// Carries out the entry if Docker can do that, and tells whether it could. Containers that the user has removed or
-    /// started in the meantime are left alone.
-    pub(super) async fn restore_containers(&self, project: &str) -> io::Result<bool> {
-        let (Self::Start(ids) | Self::Unpause(ids)) = self else { return Ok(false) };
-        let mut containers = container::of_project(project).await?;
-        containers.retain(|container| ids.contains(&container.id));
-        containers.retain(|it| {
-            if matches!(self, Self::Start(_)) { !it.is_running() } else { it.state.paused }
-        });
-        // Compose has started each container after its dependencies.
-        containers.sort_by_key(|it| (it.network_owner().is_some(), it.started_at()));
-        if !containers.is_empty() {
-            let command = if matches!(self, Self::Start(_)) { "start" } else { "unpause" };
-            docker([command].into_iter().chain(containers.iter().map(|it| it.id.as_str()))).await?;
+    /// Carries out the entry if Docker can do that, and returns how long Docker took. Containers that the user has removed
+    /// or started in the meantime are left alone, and so are those that another fault `still_holds`.
+    pub(super) async fn restore_containers(
+        &self,
+        still_holds: &dyn Fn(&str) -> bool,
+        report: &dyn Fn(&str),
+    ) -> io::Result<Option<Duration>> {
+        let (Undo::Start(ids) | Undo::Unpause(ids)) = &self.undo else { return Ok(None) };
+        let ids = Vec::from_iter(ids.iter().map(String::as_str).filter(|id| !still_holds(id)));
+        if matches!(self.undo, Undo::Start(_)) {
+            return startup::start(&self.project, &ids, report).await.map(Some);
         }
-        Ok(true)
+
+        let began = Instant::now();
+        let mut paused = container::of_project(&self.project).await?;
+        paused.retain(|container| container.state.paused && ids.contains(&container.id.as_str()));
+        if !paused.is_empty() {
+            docker(["unpause"].into_iter().chain(paused.iter().map(|it| it.id.as_str()))).await?;
+        }
+        Ok(Some(began.elapsed()))
     }
 }

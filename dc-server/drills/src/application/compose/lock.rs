@@ -1,10 +1,14 @@
-//! Takes a project over: one drill at a time, and without the faults that a crashed one has left in its containers.
+//! Takes projects over: one drill at a time, and without the faults that a crashed one has left in their containers.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{ComposeConfig, RETRY_INTERVAL, journal::JournalEntry};
+use super::{
+    ComposeConfig, RETRY_INTERVAL,
+    journal::{JournalEntry, Undo},
+    project_flags, startup,
+};
 use crate::{
     application::{
         ApplicationError,
@@ -19,41 +23,62 @@ use crate::{
 /// How long the lock of a drill that has just crashed may take to disappear.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) struct LockedProject {
-    pub(super) project: String,
+pub(super) struct LockedProjects {
+    pub(super) projects: Vec<String>,
     pub(super) image: CompanionImage,
-    /// A companion with a fixed name, which ends with the drill; `None` in a dry run.
-    pub(super) lock: Option<CompanionConnection>,
+    /// Companions with fixed names, which end with the drill; none in a dry run.
+    pub(super) locks: Vec<CompanionConnection>,
     /// Faults of an earlier drill that only agents can undo.
     pub(super) entries: Vec<JournalEntry>,
     pub(super) had_faults: bool,
+    /// The containers that an earlier drill has stopped, and that do not run although they were started. In sentences.
+    pub(super) not_returned: Vec<String>,
 }
 
-impl LockedProject {
+impl LockedProjects {
     pub(super) async fn open(
-        project: String,
+        projects: Vec<String>,
         config: &ComposeConfig<'_>,
     ) -> Result<Self, ApplicationError> {
         let image = CompanionImage::provide(config.executable).await?;
-        let lock = if config.is_dry_run { None } else { Some(lock(&project, &image).await?) };
-        let all = JournalEntry::read_all(&project).await?;
-        let mut entries = Vec::new();
+        let mut locks = Vec::new();
+        let mut all = Vec::new();
+        for project in &projects {
+            if !config.is_dry_run {
+                locks.push(lock(project, &image).await?);
+            }
+            all.extend(JournalEntry::read_all(project).await?);
+        }
         if let Some(JournalEntry { fault, .. }) = all.first().filter(|_| config.is_dry_run) {
             return Err(ApplicationError::Project(format!(
-                "\"{fault}\" of another drill is in place: wait for that drill, or run causeway drill clear -project={project}"
+                "\"{fault}\" of another drill is in place: wait for that drill, or run causeway drill clear {}",
+                project_flags(&projects)
             )));
         }
-        let had_faults = !all.is_empty();
-        for entry in all {
-            config.progress.step(&format!("An earlier drill has left \"{}\".", entry.fault));
-            if entry.undo.restore_containers(&project).await? {
-                entry.remove().await?;
-                config.progress.step(&entry.cleared_message());
-            } else {
-                entries.push(entry);
+
+        let report = |line: &str| config.progress.step(line);
+        let mut entries = Vec::new();
+        let mut started = Vec::new();
+        let mut first_error = None;
+        for entry in &all {
+            report(&format!("An earlier drill has left \"{}\".", entry.fault));
+            match entry.restore_containers(&|_| false, &report).await {
+                Ok(Some(_)) => {
+                    entry.remove().await?;
+                    report(&entry.cleared_message());
+                }
+                Ok(None) => entries.push(entry.clone()),
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+            if let Undo::Start(ids) = &entry.undo {
+                started.extend(ids.iter().map(String::as_str));
             }
         }
-        Ok(Self { project, image, lock, entries, had_faults })
+        if let Some(error) = first_error {
+            return Err(error.into());
+        }
+        let not_returned = startup::not_returned(&projects, &started).await;
+        Ok(Self { projects, image, locks, entries, had_faults: !all.is_empty(), not_returned })
     }
 }
 

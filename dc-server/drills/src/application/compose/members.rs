@@ -12,9 +12,9 @@ use super::container::{CausewayProcess, Container};
 use crate::{
     application::{
         ApplicationError,
-        agent::{Agent, AgentApi, AgentError},
+        agent::{Agent, AgentAccess, AgentApi, AgentError},
         companion::connection::CompanionRole,
-        origin::{ContainerOrigin, Origin},
+        origin::{ContainerOrigin, Origin, Place},
     },
     drill::{
         blast_radius::FederationInventory,
@@ -27,7 +27,7 @@ pub(super) const DATACENTER_LABEL: &str = "causeway.datacenter";
 
 const HTTP_PORT: u16 = 8500;
 
-/// A container that ran when the drill began.
+/// A container of a project. Members are never removed, so their indexes stay valid.
 #[derive(Debug)]
 pub(super) struct Member {
     /// That of its service, with a number if the service has several containers.
@@ -39,10 +39,25 @@ pub(super) struct Member {
     pub(super) process: Option<CausewayProcess>,
     pub(super) agent: Option<Agent>,
     pub(super) origin: Arc<ContainerOrigin>,
+    /// What its companion must be able to do.
+    pub(super) needs: CompanionNeed,
+    /// The start of the container to which its companion belongs.
+    pub(super) attached_to: Option<String>,
+    /// Whether the drill has ever found it running or restarting. Faults select only such containers.
+    pub(super) has_run: bool,
+    /// Whether the drill has looked for an agent among its processes.
+    pub(super) is_examined: bool,
     /// Whether its health check has passed since the drill began.
     pub(super) was_healthy: bool,
     /// Whether it ran at the start of a fault. A job may have ended before that.
     pub(super) should_run: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum CompanionNeed {
+    None,
+    Requests,
+    Links,
 }
 
 impl Member {
@@ -50,11 +65,14 @@ impl Member {
     pub(super) fn from_containers(
         containers: Vec<Container>,
     ) -> Result<Vec<Self>, ApplicationError> {
-        let services = Vec::from_iter(containers.iter().map(|it| it.service().to_owned()));
+        let service_of = |it: &Container| (it.project().to_owned(), it.service().to_owned());
+        let services = Vec::from_iter(containers.iter().map(service_of));
         let members = containers.into_iter().map(|container| {
             let service = container.service();
             let name = match container.label("com.docker.compose.container-number") {
-                Some(number) if services.iter().filter(|it| *it == service).count() > 1 => {
+                Some(number)
+                    if services.iter().filter(|it| **it == service_of(&container)).count() > 1 =>
+                {
                     format!("{service}-{number}")
                 }
                 _ => service.to_owned(),
@@ -66,16 +84,19 @@ impl Member {
                 ))
             })?;
             let id = container.id.clone();
-            let was_healthy = false;
             let origin = Arc::new(ContainerOrigin { id, name: name.clone(), ..Default::default() });
             Ok(Self {
                 name,
+                has_run: container.is_alive() && !container.state.paused,
                 container,
                 place,
                 process: None,
                 agent: None,
                 origin,
-                was_healthy,
+                needs: CompanionNeed::None,
+                attached_to: None,
+                is_examined: false,
+                was_healthy: false,
                 should_run: false,
             })
         });
@@ -102,10 +123,28 @@ impl Member {
         self.container.network_owner().unwrap_or(self.id())
     }
 
-    /// Returns the role of a companion that can impair its packets.
-    pub(super) fn link_role(&self) -> CompanionRole<'_> {
-        let has_ipv6 = self.container.addresses().any(|address| address.is_ipv6());
-        CompanionRole::Links { container: self.id(), has_ipv6 }
+    pub(super) fn to_place(&self) -> Place {
+        Place { origin: Origin::Container(self.origin.clone()), dc: self.place.clone() }
+    }
+
+    pub(super) fn require(&mut self, need: CompanionNeed) {
+        self.needs = self.needs.max(need);
+    }
+
+    /// Returns the role of a companion that it needs now, and does not have. Each start gives a container a new network.
+    pub(super) fn missing_companion(&self) -> Option<CompanionRole<'_>> {
+        let is_current = self.attached_to.as_ref() == Some(&self.container.state.started_at);
+        let companion = self.origin.companion.load_full().filter(|_| is_current);
+        match (self.needs, companion) {
+            _ if !self.container.is_running() => None,
+            (CompanionNeed::None, _) | (CompanionNeed::Requests, Some(_)) => None,
+            (CompanionNeed::Requests, None) => Some(CompanionRole::Requests(self.id())),
+            (CompanionNeed::Links, Some(companion)) if companion.can_impair => None,
+            (CompanionNeed::Links, _) => {
+                let has_ipv6 = self.container.addresses().any(|address| address.is_ipv6());
+                Some(CompanionRole::Links { container: self.id(), has_ipv6 })
+            }
+        }
     }
 
     /// Asks the agent who it is, at the loopback address and then at `addresses`.
@@ -124,8 +163,10 @@ impl Member {
             let api = AgentApi {
                 origin: Origin::Container(self.origin.clone()),
                 address: SocketAddr::new(ip, port.unwrap_or(HTTP_PORT)),
-                is_tls: configured.starts_with("https://"),
-                token: token.map(str::to_owned),
+                access: AgentAccess::Companion {
+                    is_tls: configured.starts_with("https://"),
+                    token: token.map(str::to_owned),
+                },
             };
             match api.identify().await {
                 Ok(agent) => return Ok(agent),
@@ -140,8 +181,9 @@ impl Member {
 /// Gives each agent without a label its place: the site of a server if a datacenter has that name, else its datacenter.
 pub(super) fn place_agents(members: &mut [Member]) {
     let own = members.iter().filter_map(|it| Some(it.agent.as_ref()?.endpoint.dc.clone()));
-    let known: BTreeSet<Datacenter> =
-        own.chain(members.iter().filter_map(|it| it.place.clone())).collect();
+    let known: BTreeSet<Datacenter> = own
+        .chain(members.iter().filter(|it| it.has_run).filter_map(|it| it.place.clone()))
+        .collect();
     for member in members {
         let Some(agent) = member.agent.take() else { continue };
         let site = agent.site.clone().filter(|site| known.contains(site));
@@ -153,7 +195,7 @@ pub(super) fn place_agents(members: &mut [Member]) {
 
 /// Fails if a fault would reach a container of another place through a shared network namespace.
 pub(super) fn check_shared_networks(members: &[Member]) -> Result<(), ApplicationError> {
-    for member in members {
+    for member in members.iter().filter(|member| member.has_run) {
         let owner = members.iter().find(|owner| owner.id() == member.network());
         if let Some(owner) = owner.filter(|owner| owner.place != member.place) {
             return Err(ApplicationError::Project(format!(
@@ -168,7 +210,7 @@ pub(super) fn check_shared_networks(members: &[Member]) -> Result<(), Applicatio
 /// Returns the names in each datacenter. An agent that only has its site there counts as an instance.
 pub(super) fn inventory(members: &[Member]) -> FederationInventory {
     let mut inventory = FederationInventory::new();
-    for member in members {
+    for member in members.iter().filter(|member| member.has_run) {
         let Some(place) = &member.place else { continue };
         let names = inventory.entry(place.clone()).or_default();
         let endpoint = member.agent.as_ref().map(|it| &it.endpoint).filter(|it| it.dc == *place);
@@ -213,13 +255,15 @@ pub(super) fn select(
         }
         labels.extend(selected);
     }
-    Ok((0..members.len()).filter(|index| labels.contains(&members[*index].label())).collect())
+    let is_selected = |member: &Member| member.has_run && labels.contains(&member.label());
+    Ok((0..members.len()).filter(|index| is_selected(&members[*index])).collect())
 }
 
 /// Adds the members that share a network namespace which one of the selected members owns.
 pub(super) fn with_dependents(members: &[Member], selected: &BTreeSet<usize>) -> BTreeSet<usize> {
-    let is_owned =
-        |member: &Member| selected.iter().any(|it| members[*it].id() == member.network());
+    let is_owned = |member: &Member| {
+        member.has_run && selected.iter().any(|it| members[*it].id() == member.network())
+    };
     (0..members.len()).filter(|it| selected.contains(it) || is_owned(&members[*it])).collect()
 }
 
@@ -228,5 +272,71 @@ pub(super) fn names<'a>(
     members: &[Member],
     indexes: impl IntoIterator<Item = &'a usize>,
 ) -> String {
-    Vec::from_iter(indexes.into_iter().map(|index| members[*index].name.as_str())).join(", ")
+    Vec::from_iter(indexes.into_iter().map(|index| title(members, *index))).join(", ")
+}
+
+/// Returns the name of a member, with its datacenter or its project if another project has the same name.
+pub(super) fn title(members: &[Member], index: usize) -> String {
+    let member = &members[index];
+    let project = member.container.project();
+    let is_ambiguous =
+        members.iter().any(|it| it.name == member.name && it.container.project() != project);
+    match &member.place {
+        _ if !is_ambiguous => member.name.clone(),
+        Some(_) => member.label(),
+        None => format!("{project}/{}", member.name),
+    }
+}
+
+/// Returns the member that the `from` of a probe names. A datacenter stands for its first container, preferably one without
+/// an agent.
+pub(super) fn find<'a>(members: &'a [Member], from: &str) -> Result<&'a Member, String> {
+    let known = || (0..members.len()).filter(|index| members[*index].has_run);
+    let there = known().map(|index| &members[index]);
+    let there =
+        there.filter(|member| member.place.as_ref().is_some_and(|place| place.as_str() == from));
+    if let Some(first) = there.min_by_key(|member| member.process.is_some()) {
+        return Ok(first);
+    }
+
+    let is_named = |index: &usize| {
+        let member = &members[*index];
+        [member.name.as_str(), member.container.service(), &member.label(), &title(members, *index)]
+            .contains(&from)
+    };
+    let named = Vec::from_iter(known().filter(is_named));
+    let Some(first) = named.first().map(|index| &members[*index]) else {
+        let all = names(members, &Vec::from_iter(known()));
+        return Err(format!(
+            "{from:?} is neither a datacenter nor one of the running containers {all}"
+        ));
+    };
+    if named.iter().any(|index| members[*index].container.project() != first.container.project()) {
+        return Err(format!(
+            "several projects have {from:?}: choose from {}",
+            names(members, &named)
+        ));
+    }
+    Ok(first)
+}
+
+/// Returns the most similar member in each other datacenter: the same service, or else the same image.
+pub(super) fn stand_ins<'a>(members: &'a [Member], original: &Member) -> Vec<&'a Member> {
+    let difference = |member: &&Member| {
+        let Member { container, process, .. } = member;
+        (
+            !container.is_running(),
+            container.service() != original.container.service(),
+            container.image != original.container.image,
+            process.is_some(),
+        )
+    };
+    let others = inventory(members).into_keys().filter(|dc| original.place.as_ref() != Some(dc));
+    let most_similar = |dc: Datacenter| {
+        members
+            .iter()
+            .filter(|it| it.has_run && it.place.as_ref() == Some(&dc))
+            .min_by_key(difference)
+    };
+    others.filter_map(most_similar).collect()
 }

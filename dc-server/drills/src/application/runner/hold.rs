@@ -10,14 +10,17 @@ use crate::{
     application::{ApplicationError, target::FaultTarget},
     drill::{
         forecast,
-        history::{ExpectationResult, OBSERVATION_FACTOR},
-        script::{DrillFault, Expectation, ExpectedState},
+        history::{ExpectationResult, OBSERVATION_FACTOR, RECOVERY_FIGURE},
+        script::{Expectation, ExpectedState},
     },
-    processes::faults::LookupEffect,
 };
 
 /// Pause between questions that all datacenters have to answer.
 const RETURN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The least time that an application gets by default to reconcile its copies. Redis Sentinel takes up to 20 s to demote a
+/// former primary.
+const RECONCILE_MIN: Duration = Duration::from_secs(30);
 
 /// What the runner waits for.
 #[derive(Clone, Copy)]
@@ -36,15 +39,50 @@ impl<T: FaultTarget> Runner<'_, T> {
         )
         .await?;
         self.await_probes("holding the fault until the probes work", since).await?;
-        if self.active.iter().any(|(_, fault)| takes_data_away(fault)) {
-            let listed = self.probers.iter().map(async |prober| {
-                if prober.origin.is_down() { None } else { Some(prober.list().await) }
-            });
-            for (listings, listing) in self.listings.iter_mut().zip(join_all(listed).await) {
-                listings.extend(listing);
-            }
-        }
+        self.list_survivors().await;
         self.inspect().await
+    }
+
+    /// Lists the records from the side that survives, if the faults have made others unreachable.
+    async fn list_survivors(&mut self) {
+        let faults = Vec::from_iter(self.active.iter().map(|(_, fault)| *fault));
+        let loss = self.drill.loss(&faults, self.target.layout());
+        let Some(loss) = loss.filter(|_| self.probers.iter().any(|prober| prober.lister.is_some()))
+        else {
+            return;
+        };
+
+        self.terminal.report("listing the records that have survived");
+        let listed = self
+            .probers
+            .iter()
+            .map(async |it| Some(it.lister.as_ref()?.list_surviving(&loss).await));
+        for (listings, listing) in self.listings.iter_mut().zip(join_all(listed).await) {
+            listings.extend(listing);
+        }
+    }
+
+    /// Keeps the probes running until the application has had time to reconcile its copies after every fault.
+    pub(super) async fn await_reconciliation(&mut self) -> Result<(), ApplicationError> {
+        let last_change = self.last_change();
+        let data_probes = self.probers.iter().filter_map(|prober| prober.probe.data.as_ref());
+        let deadlines = data_probes.flat_map(|data| {
+            self.history.faults.iter().filter_map(|fault| {
+                let cleared_at = fault.cleared_at?;
+                let time =
+                    data.reconcile.unwrap_or(RECONCILE_MIN.max(cleared_at - fault.started_at));
+                Some(time + if cleared_at == last_change { self.restored_at } else { cleared_at })
+            })
+        });
+        let rest = deadlines.max().unwrap_or_default().saturating_sub(self.start.elapsed());
+        if rest.is_zero() {
+            return Ok(());
+        }
+
+        let phase = "giving the application time to reconcile its records";
+        self.terminal.report(&format!("{phase}: {:.0} s", rest.as_secs_f64()));
+        self.run_for(phase, rest).await?;
+        self.await_probes("probing after the faults", last_change).await
     }
 
     /// Waits until each probe has worked for its calm time, or has failed for much longer than its limit.
@@ -122,10 +160,23 @@ impl<T: FaultTarget> Runner<'_, T> {
             number => format!("the application has recovered after fault {number}"),
         };
         let met_at = self
-            .wait_for(Condition::Recovered, what, "recovery_seconds", self.drill.script.recovery)
+            .wait_for(Condition::Recovered, what, RECOVERY_FIGURE, self.drill.script.recovery)
             .await?;
         for fault in &mut self.history.faults {
             fault.recovered_at.get_or_insert(met_at.unwrap_or(self.start.elapsed()));
+        }
+        Ok(())
+    }
+
+    /// Notices a container that had come back, and has failed since.
+    pub(super) async fn confirm_recovery(&mut self) -> Result<(), ApplicationError> {
+        self.inspect().await?;
+        let missing = self.target.not_recovered().join(", ");
+        let recovery =
+            self.history.expectations.iter_mut().rfind(|it| it.figure == RECOVERY_FIGURE);
+        if let Some(recovery) = recovery.filter(|it| it.met_at.is_some() && !missing.is_empty()) {
+            recovery.met_at = None;
+            recovery.missing = format!("at the end of the drill, {missing}");
         }
         Ok(())
     }
@@ -143,11 +194,16 @@ impl<T: FaultTarget> Runner<'_, T> {
         figure: &'static str,
         limit: Duration,
     ) -> Result<Option<Duration>, ApplicationError> {
-        // All times of a report count from the start of a fault, so the limit grows by the time of its injection.
+        // All times of a report count from the start of a fault, so the limit grows by the time of its injection. After the
+        // end of a fault, it grows by the time that Docker took to start the containers.
         let injecting =
             self.history.faults.last().filter(|it| it.injected_at == self.last_change());
         let since = injecting.map_or(self.last_change(), |fault| fault.started_at);
-        let limit = limit + (self.last_change() - since);
+        let is_last =
+            |index: &usize| self.history.faults[*index].cleared_at >= Some(self.last_change());
+        let overhead =
+            self.cleared.iter().filter(|(index, _)| is_last(index)).map(|(_, it)| it.overhead);
+        let limit = limit + (self.last_change() - since) + overhead.sum::<Duration>();
         let mut settled_at = None;
         let (met_at, missing) = loop {
             let checked = match condition {
@@ -165,7 +221,7 @@ impl<T: FaultTarget> Runner<'_, T> {
             }
         };
         let result = ExpectationResult { what, figure, since, limit, met_at, missing };
-        self.report(&result.to_string());
+        self.terminal.report(&result.to_string());
         self.history.expectations.push(result);
         Ok(met_at)
     }
@@ -193,8 +249,9 @@ impl<T: FaultTarget> Runner<'_, T> {
     /// that time.
     async fn check_recovered(&self, settled_at: &mut Option<Duration>) -> Result<Duration, String> {
         let before = settled_at.take();
-        if let Some(problem) = self.target.not_recovered().into_iter().next() {
-            return Err(problem);
+        let problems = self.target.not_recovered();
+        if !problems.is_empty() {
+            return Err(problems.join(", "));
         }
         for dc in &self.healthy {
             self.observer.health_since(dc, &["healthy".to_owned()])?;
@@ -210,10 +267,4 @@ impl<T: FaultTarget> Runner<'_, T> {
         });
         Ok(calm.collect::<Result<Vec<_>, _>>()?.into_iter().fold(settled, Duration::max))
     }
-}
-
-/// Tells whether a fault makes the records in a datacenter unreachable, as its loss would.
-fn takes_data_away(fault: &DrillFault) -> bool {
-    !fault.is_partial()
-        && !matches!(fault.kind().lookups, LookupEffect::Drain | LookupEffect::Maintenance)
 }

@@ -8,7 +8,10 @@ use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use super::{POLL_INTERVAL, Runner};
-use crate::application::{ApplicationError, observer::SERVICES_MAX, target::FaultTarget};
+use crate::application::{
+    ApplicationError, lister::Lister, observer::SERVICES_MAX, prober::Prober, records::test_record,
+    target::FaultTarget,
+};
 
 /// How long the observers get for their first answers.
 const OBSERVE_MIN: Duration = Duration::from_secs(2);
@@ -21,33 +24,42 @@ impl<T: FaultTarget> Runner<'_, T> {
         stop: &CancellationToken,
     ) -> Result<Duration, ApplicationError> {
         let mut taken = Vec::new();
-        let mut is_told = false;
+        let mut has_announced_wait = false;
         for prober in self.probers.clone() {
-            let mut series = None;
-            while prober.probe.data.is_some() && series.is_none() {
-                match prober.reserve_series(&taken, self.context.random).await {
-                    Ok(first) => series = Some(first),
-                    Err(reason) => {
-                        self.tolerate(&prober.probe.name, reason, &mut is_told)?;
-                        self.run_for("waiting for the application", OBSERVE_MIN).await?;
-                    }
+            let series = match &prober.lister {
+                Some(lister) => {
+                    Some(self.try_records(&prober, lister, &taken, &mut has_announced_wait).await?)
                 }
-            }
+                None => None,
+            };
             taken.extend(series);
             tasks.spawn(prober.run(series, stop.clone()));
         }
         self.await_federation().await?;
+
+        self.terminal.report("probing before the first fault");
         let mut since = Duration::ZERO;
         loop {
             let failures = self.probers.iter().filter_map(|it| Some((it.last_failure(since)?, it)));
             if let Some(((at, reason), prober)) = failures.max_by_key(|((at, _), _)| *at) {
-                self.tolerate(&prober.probe.name, reason, &mut is_told)?;
+                self.tolerate(&prober.probe.name, reason, &mut has_announced_wait)?;
                 since = at + Duration::from_nanos(1);
             } else if self.probers.iter().all(|it| it.has_worked_since(since)) {
                 break;
             }
             self.pause("probing before the first fault", POLL_INTERVAL).await?;
         }
+        let listers =
+            self.probers.iter().filter_map(|prober| Some((prober, prober.lister.as_ref()?)));
+        for ((prober, lister), series) in listers.zip(taken) {
+            if let Some(reason) = lister.try_stand_ins(test_record(series)).await {
+                let name = &prober.probe.name;
+                self.terminal.report(&format!(
+                    "no other datacenter can list the records of {name}: {reason}"
+                ));
+            }
+        }
+
         let skipped = self.observer.watch_services().await;
         if skipped > 0 {
             self.notes.push(format!(
@@ -63,20 +75,39 @@ impl<T: FaultTarget> Runner<'_, T> {
         }
     }
 
+    /// Shows that a data probe can write and list. Returns the first number of its series.
+    async fn try_records(
+        &mut self,
+        prober: &Prober,
+        lister: &Lister,
+        taken: &[u32],
+        has_announced_wait: &mut bool,
+    ) -> Result<u32, ApplicationError> {
+        let name = &prober.probe.name;
+        self.terminal.report(&format!("writing and listing a first record of {name}"));
+        loop {
+            match prober.reserve_series(lister, taken, self.context.random).await {
+                Ok(series) => return Ok(series),
+                Err(reason) => self.tolerate(name, reason, has_announced_wait)?,
+            }
+            self.run_for("waiting for the application", OBSERVE_MIN).await?;
+        }
+    }
+
     /// Returns the error for a failed probe, unless the application may still be starting.
     fn tolerate(
         &self,
         probe: &str,
         reason: String,
-        is_told: &mut bool,
+        has_announced_wait: &mut bool,
     ) -> Result<(), ApplicationError> {
         let rest = self.target.layout().started_by - Instant::now();
         if rest.is_zero() {
             return Err(ApplicationError::Probe { probe: probe.to_owned(), reason });
         }
-        if !std::mem::replace(is_told, true) {
+        if !std::mem::replace(has_announced_wait, true) {
             let seconds = rest.as_secs();
-            self.report(&format!("{probe} fails: {reason}. The containers have just started: waiting up to {seconds} s"));
+            self.terminal.report(&format!("{probe} fails: {reason}. The containers have just started: waiting up to {seconds} s"));
         }
         Ok(())
     }
@@ -85,12 +116,19 @@ impl<T: FaultTarget> Runner<'_, T> {
     async fn await_federation(&mut self) -> Result<(), ApplicationError> {
         let layout = self.target.layout();
         let deadline = layout.started_by.max(self.start + OBSERVE_MIN);
-        let has_servers =
-            |dc: &&_| layout.members.as_ref().is_none_or(|all| !all[*dc].servers.is_empty());
+        let has_servers = |dc: &&_| {
+            layout
+                .members
+                .as_ref()
+                .is_none_or(|all| all.get(*dc).is_some_and(|it| !it.servers.is_empty()))
+        };
         let observed = layout.datacenters.iter().filter(has_servers);
         let mut waiting = Vec::from_iter(
             observed.filter(|dc| self.observer.remote_agents(dc).next().is_some()).cloned(),
         );
+        if !waiting.is_empty() {
+            self.terminal.report("checking the health of the datacenters");
+        }
         loop {
             let problem = |dc: &_| self.observer.health_since(dc, &["healthy".to_owned()]).err();
             self.healthy.extend(waiting.extract_if(.., |dc| problem(dc).is_none()));

@@ -4,9 +4,14 @@ use expect_test::expect;
 
 use super::*;
 use crate::{
-    application::outage::tests::attempts,
+    application::{
+        evidence::{ObservedEffect, PacketCounts},
+        outage::tests::attempts,
+        records::{ListError, count},
+    },
     drill::history::{InjectedFault, LookupMethod, LookupResult},
     drill::sample::{self, ms},
+    report::Verdict,
 };
 
 const DATA_PROBE: &str =
@@ -24,9 +29,10 @@ fn history(pattern: &str, stored: impl Iterator<Item = u32>) -> ApplicationHisto
     let text = String::from_iter(stored.map(|offset| format!("{}\n", 100_000_000 + offset)));
     let probe = ProbeHistory {
         probe: Probe::parse_all(DATA_PROBE).unwrap().remove(0),
+        definition: "orders".to_owned(),
         attempts: attempts(pattern),
         during: Vec::new(),
-        last: Listing { start: ms(40_000), counts: Ok(records::count(&text)) },
+        last: vec![Listing { start: ms(40_000), counts: Ok(count(&text)) }],
     };
     ApplicationHistory {
         causeway: DrillHistory {
@@ -35,6 +41,7 @@ fn history(pattern: &str, stored: impl Iterator<Item = u32>) -> ApplicationHisto
             ..DrillHistory::default()
         },
         probes: vec![probe],
+        evidence: BTreeMap::new(),
         measured_from: Duration::ZERO,
         events: Vec::new(),
         warnings: Vec::new(),
@@ -43,12 +50,25 @@ fn history(pattern: &str, stored: impl Iterator<Item = u32>) -> ApplicationHisto
 }
 
 fn report_of(history: &ApplicationHistory) -> DrillReport {
-    let [drill, about, plan, environment, began] = Default::default();
-    report(RunMetadata { drill, about, plan, environment, began, seed: 0 }, history)
+    report(RunMetadata::default(), history)
+}
+
+fn limits_with(verdict: Verdict, history: &ApplicationHistory) -> Vec<String> {
+    report_of(history)
+        .limits
+        .into_iter()
+        .filter(|it| it.verdict == verdict)
+        .map(|it| it.what)
+        .collect()
 }
 
 fn exceeded(history: &ApplicationHistory) -> Vec<String> {
-    report_of(history).limits.into_iter().filter(|it| !it.met).map(|it| it.what).collect()
+    limits_with(Verdict::Exceeded, history)
+}
+
+fn untested(history: &ApplicationHistory) -> Vec<String> {
+    assert!(!report_of(history).has_passed());
+    limits_with(Verdict::NotTested, history)
 }
 
 #[test]
@@ -68,29 +88,69 @@ fn the_answers_name_the_outage_the_records_and_the_failover() {
         During "kill dc2": dc1 marked dc2 as lost after 2.4 s. Lookups of web in dc1 moved from dc2 to dc3 after 3.0 s."#]].assert_eq(&report.answers.join("\n"));
     assert_eq!(exceeded(&history), ["lost records of orders", "duplicate records of orders"]);
     assert_eq!(report.records[0].lost, [100_000_001, 100_000_002]);
-    assert!(!report.passed);
+    assert!(!report.has_passed());
 }
 
 #[test]
 fn an_outage_that_the_drill_ends_is_not_called_a_recovery() {
     let history = history(&format!("...{}...", "x".repeat(28)), 0..40);
-    assert!(report_of(&history).answers[0].contains("only recovered after the drill had cleared"));
+    let report = report_of(&history);
+    assert!(report.answers[0].contains("only recovered after the drill had cleared"));
+    assert!(report.limits[0].measured.starts_with("did not recover"));
+    assert!(!report.figures.contains_key("orders_outage_seconds"));
     assert_eq!(exceeded(&history), ["longest outage of orders"]);
 }
 
 #[test]
 fn a_short_outage_passes_unless_it_lasts_until_the_end() {
-    assert!(report_of(&history("...xxx...", 0..40)).passed);
+    assert!(report_of(&history("...xxx...", 0..40)).has_passed());
     assert_eq!(exceeded(&history("...xxx", 0..40)), ["longest outage of orders"]);
 }
 
 #[test]
 fn what_was_not_measured_does_not_pass() {
     let skipped = history(&format!("...{}...", "-".repeat(27)), 0..40);
-    assert_eq!(exceeded(&skipped), ["a probe runs during every fault"]);
+    assert_eq!(untested(&skipped), ["longest outage of orders"]);
+
     let mut unlisted = history("......", 0..40);
-    unlisted.probes[0].last.counts = Err("list: refused".to_owned());
-    assert_eq!(exceeded(&unlisted), ["lost records of orders"]);
+    unlisted.probes[0].last[0].counts = Err(ListError::Failed("refused".to_owned()));
+    assert_eq!(untested(&unlisted), ["lost records of orders", "duplicate records of orders"]);
+    assert!(!report_of(&unlisted).figures.contains_key("orders_lost_records"));
+
+    let mut without_survivor = history("......", 0..40);
+    let counts = Err(ListError::NoPlace("no container".to_owned()));
+    without_survivor.probes[0].during.push(Listing { start: ms(20_000), counts });
+    assert_eq!(untested(&without_survivor), ["temporarily missing records of orders"]);
+
+    let unprobed = ApplicationHistory { probes: Vec::new(), ..without_survivor };
+    assert_eq!(untested(&unprobed), ["a probe runs during every fault"]);
+}
+
+#[test]
+fn a_probe_may_stop_in_one_place_if_it_runs_in_another() {
+    let mut both = history(&format!("...{}...", "-".repeat(27)), 0..40);
+    both.probes.extend(history(&".".repeat(33), 0..40).probes);
+    assert!(report_of(&both).has_passed());
+}
+
+#[test]
+fn a_fault_must_have_an_effect() {
+    let with_effect = |effect| {
+        let evidence = FaultEvidence { hit: Vec::new(), spared: Vec::new(), effect };
+        ApplicationHistory { evidence: [(0, evidence)].into(), ..history("......", 0..40) }
+    };
+    for effect in
+        [ObservedEffect::Containers("killed"), ObservedEffect::Packets(PacketCounts::default())]
+    {
+        assert_eq!(untested(&with_effect(effect)), ["every fault arrives"]);
+    }
+    let report = report_of(&with_effect(ObservedEffect::Packets(PacketCounts {
+        dropped: 1,
+        ..PacketCounts::default()
+    })));
+    assert!(report.has_passed());
+    assert_eq!(report.faults[0].effect, "dropped 1 packet");
+    assert!(report.answers.iter().any(|answer| answer.contains("only touched UDP packets")));
 }
 
 #[test]
@@ -98,6 +158,17 @@ fn records_that_cannot_be_listed_during_a_fault_count_as_missing() {
     let mut history = history("......", 0..40);
     history.probes[0]
         .during
-        .push(Listing { start: ms(20_000), counts: Err("list: refused".to_owned()) });
+        .push(Listing { start: ms(20_000), counts: Err(ListError::Failed("refused".to_owned())) });
     assert_eq!(exceeded(&history), ["temporarily missing records of orders"]);
+}
+
+#[test]
+fn a_fault_of_the_users_program_must_be_noticed_or_reported() {
+    let passes = |pattern, done: Option<&str>| {
+        let effect = ObservedEffect::Indirect(done.map(str::to_owned));
+        let evidence = [(0, FaultEvidence { hit: Vec::new(), spared: Vec::new(), effect })].into();
+        report_of(&ApplicationHistory { evidence, ..history(pattern, 0..40) }).has_passed()
+    };
+    assert!(!passes("......", None));
+    assert!(passes("....x.", None) && passes("......", Some("done")));
 }

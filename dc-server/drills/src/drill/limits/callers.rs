@@ -7,7 +7,7 @@ use crate::{
         history::{CallerKind, CallerRequest, DrillHistory},
         script::CallerLimits,
     },
-    report::LimitResult,
+    report::{LimitResult, Measurement},
 };
 
 /// The share must be within its limits in each period of this length, so that lookups that swing exceed them.
@@ -18,7 +18,7 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
     for (from, limits) in &history.caller_limits {
         let all = || history.caller_requests.iter().filter(|it| it.dc == limits.callers);
         let kinds: BTreeSet<_> = all().map(|request| request.kind).collect();
-        // Without any caller, the limits are exceeded instead of left out.
+        // Without any caller, the limits are not tested, instead of left out.
         for kind in if kinds.is_empty() { BTreeSet::from([CallerKind::Dns]) } else { kinds } {
             let time = *from..*from + limits.time;
             let requests =
@@ -39,13 +39,13 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
 
 fn errors(whose: &str, requests: &[&CallerRequest], max: u16) -> LimitResult {
     let failed = requests.iter().filter(|request| request.has_failed).count();
-    let percent = 100.0 * failed as f64 / requests.len().max(1) as f64;
-    LimitResult {
-        what: format!("few requests of {whose} fail"),
-        limit: format!("below {max} %"),
-        measured: format!("{percent:.1} % of {}", requests.len()),
-        met: !requests.is_empty() && percent < f64::from(max),
-    }
+    let found = if requests.is_empty() {
+        Measurement::Missing("no caller sent a request".to_owned())
+    } else {
+        let percent = 100.0 * failed as f64 / requests.len() as f64;
+        Measurement::of(percent < f64::from(max), format!("{percent:.1} % of {}", requests.len()))
+    };
+    LimitResult::new(format!("few requests of {whose} fail"), format!("below {max} %"), found)
 }
 
 fn share(
@@ -69,14 +69,14 @@ fn share(
     let highest = shares.fold(0.0, f64::max);
     let min = *limits.share.start();
     let max = *limits.share.end();
-    LimitResult {
-        what: format!("{} answers its share of the requests of {whose}", limits.answered_by),
-        limit: format!("{min} to {max} %"),
-        measured: format!("{lowest:.0} to {highest:.0} %"),
-        met: counts.iter().all(|(_, all)| *all > 0)
-            && lowest >= f64::from(min)
-            && highest <= f64::from(max),
-    }
+    let found = if counts.iter().any(|(_, all)| *all == 0) {
+        Measurement::Missing(format!("no request was answered for {} s", SHARE_PERIOD.as_secs()))
+    } else {
+        let is_within = lowest >= f64::from(min) && highest <= f64::from(max);
+        Measurement::of(is_within, format!("{lowest:.0} to {highest:.0} %"))
+    };
+    let what = format!("{} answers its share of the requests of {whose}", limits.answered_by);
+    LimitResult::new(what, format!("{min} to {max} %"), found)
 }
 
 #[cfg(test)]
@@ -108,7 +108,7 @@ mod tests {
         let caller_requests = (0..200).map(request).collect();
         let caller_limits = vec![(ms(0), limits)];
         let history = DrillHistory { caller_requests, caller_limits, ..DrillHistory::default() };
-        evaluate(&history).iter().map(|limit| limit.met).collect()
+        evaluate(&history).iter().map(LimitResult::is_met).collect()
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::{
         blast_radius::datacenter_of,
         history::{DrillHistory, LookupResult, Prediction, RecordedForecast, ServiceLookup},
     },
-    report::LimitResult,
+    report::{LimitResult, Measurement},
 };
 
 /// Stands for no datacenter.
@@ -34,7 +34,6 @@ pub(crate) struct ForecastMistake<'a> {
 /// Returns `None` if no fault lasted until its forecast was due.
 pub(super) fn evaluate(history: &DrillHistory) -> Option<LimitResult> {
     let ForecastCheck { compared, mistakes, missing } = check(history);
-    let count = compared + missing.len();
     let mistakes =
         mistakes.into_iter().map(|ForecastMistake { fault, lookup, predicted, found }| {
             let ServiceLookup { via, service, method, .. } = lookup;
@@ -43,8 +42,12 @@ pub(super) fn evaluate(history: &DrillHistory) -> Option<LimitResult> {
                 via.label
             )
         });
-    let wrong = Vec::from_iter(missing.into_iter().chain(mistakes));
-    (count > 0).then(|| none_of("the forecast was right", &wrong, count))
+    let wrong = Vec::from_iter(mistakes);
+    let what = "the forecast was right";
+    match missing.into_iter().next().filter(|_| wrong.is_empty()) {
+        Some(reason) => Some(LimitResult::new(what, "0", Measurement::Missing(reason))),
+        None => (compared > 0).then(|| none_of(what, &wrong, compared)),
+    }
 }
 
 pub(crate) fn check(history: &DrillHistory) -> ForecastCheck<'_> {
@@ -134,7 +137,9 @@ mod tests {
     #[test]
     fn the_last_lookup_during_the_fault_counts() {
         assert!(
-            result("dc3", false, &[(16_000, "dc2"), (19_000, "dc3"), (21_000, "dc2")]).unwrap().met
+            result("dc3", false, &[(16_000, "dc2"), (19_000, "dc3"), (21_000, "dc2")])
+                .unwrap()
+                .is_met()
         );
         assert_eq!(
             result("dc3", false, &[(19_000, "dc4")]).unwrap().measured,
@@ -145,7 +150,7 @@ mod tests {
 
     #[test]
     fn another_datacenter_may_be_the_nearest_one_but_never_the_lost_one() {
-        assert!(result("dc3", true, &[(19_000, "dc4")]).unwrap().met);
-        assert!(!result("dc3", true, &[(19_000, "dc2")]).unwrap().met);
+        assert!(result("dc3", true, &[(19_000, "dc4")]).unwrap().is_met());
+        assert!(!result("dc3", true, &[(19_000, "dc2")]).unwrap().is_met());
     }
 }

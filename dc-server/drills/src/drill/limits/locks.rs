@@ -2,21 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use super::{none_of, zero_limit};
+use super::none_of;
 use crate::{
     drill::history::{DrillHistory, LockEndReason, LockHolding, RecordedOperation},
     report::LimitResult,
 };
 
-/// Returns no limits if no client held a lock: earlier versions do not support locks.
 pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
     let mut by_lock: BTreeMap<_, Vec<&LockHolding>> = BTreeMap::new();
     for holding in history.locks.iter().filter(|holding| !was_erased(history, holding)) {
         by_lock.entry((&holding.dc, holding.key)).or_default().push(holding);
     }
-    if by_lock.is_empty() {
-        return Vec::new();
-    }
+    let count = by_lock.values().map(Vec::len).sum();
     let mut shared = Vec::new();
     let mut disordered = Vec::new();
     for holdings in by_lock.values_mut() {
@@ -53,9 +50,9 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
         })
         .collect();
     vec![
-        zero_limit("no lock has two holders at the same time", &shared),
-        zero_limit("the fencing numbers of every lock increase", &disordered),
-        zero_limit("no session of an unaffected node ends before its TTL", &ended_early),
+        none_of("no lock has two holders at the same time", &shared, count),
+        none_of("the fencing numbers of every lock increase", &disordered, count),
+        none_of("no session of an unaffected node ends before its TTL", &ended_early, count),
     ]
 }
 
@@ -93,7 +90,7 @@ mod tests {
     fn exceeded(locks: Vec<LockHolding>) -> Vec<String> {
         let history = DrillHistory { locks, ..sample::history() };
         let results = evaluate(&history).into_iter();
-        results.filter(|result| !result.met).map(|result| result.measured).collect()
+        results.filter(|result| !result.is_met()).map(|result| result.measured).collect()
     }
 
     #[test]
@@ -104,7 +101,7 @@ mod tests {
         assert!(exceeded(vec![one.clone(), resumed.clone()]).is_empty());
         resumed.fence = 8;
         assert_eq!(exceeded(vec![one, resumed]).len(), 1);
-        assert!(evaluate(&sample::history()).is_empty(), "earlier versions have no locks");
+        assert_eq!(exceeded(Vec::new()).len(), 3, "without a holder, nothing is tested");
     }
 
     #[test]
@@ -112,8 +109,10 @@ mod tests {
         let locks = vec![sample::lock("a", 7, 0..12), sample::lock("b", 9, 11..15)];
         assert_eq!(
             exceeded(locks),
-            ["1; first: server-1.dc1 acquired drill/lock/remote of dc2 with number 9 at 1.0 s, \
-                 1.0 s before server-1.dc1 stopped using it"]
+            [
+                "1 of 2; first: server-1.dc1 acquired drill/lock/remote of dc2 with number 9 at 1.0 s, \
+                 1.0 s before server-1.dc1 stopped using it"
+            ]
         );
     }
 
@@ -123,7 +122,7 @@ mod tests {
         assert_eq!(exceeded(locks.clone()).len(), 1);
         let mut history = DrillHistory { locks, ..sample::history() };
         history.faults[0].affected.erased = history.faults[0].affected.lost.clone();
-        assert!(evaluate(&history).iter().all(|result| result.met));
+        assert!(evaluate(&history).iter().all(LimitResult::is_met));
     }
 
     #[test]
@@ -132,12 +131,12 @@ mod tests {
         lock.end_reason = LockEndReason::SessionEnded;
         assert_eq!(
             exceeded(vec![lock.clone()]),
-            ["1; first: server-1.dc1 for drill/lock/remote of dc2 at 2.0 s"]
+            ["1 of 1; first: server-1.dc1 for drill/lock/remote of dc2 at 2.0 s"]
         );
         let mut history = DrillHistory { locks: vec![lock], ..sample::history() };
         history.faults[0].affected.nodes.insert("server-1.dc1".to_owned());
-        assert!(evaluate(&history).iter().all(|result| result.met));
+        assert!(evaluate(&history).iter().all(LimitResult::is_met));
         history.locks[0].end = Duration::from_secs(9);
-        assert!(evaluate(&history).iter().any(|result| !result.met), "before the fault");
+        assert!(evaluate(&history).iter().any(|result| !result.is_met()), "before the fault");
     }
 }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::zero_limit;
+use super::{none_of, zero_limit};
 use crate::{
     drill::{
         blast_radius::datacenter_of,
@@ -72,7 +72,8 @@ fn steps(history: &DrillHistory) -> LimitResult {
             jumps.push(format!("{service} via {via} at {at:.1} s: {known:.0} to {part:.0} %"));
         }
     }
-    zero_limit("no step of the drain moves more than its part of the lookups", &jumps)
+    let count = history.lookups.iter().filter_map(labels).count();
+    none_of("no step of the drain moves more than its part of the lookups", &jumps, count)
 }
 
 /// Lookups that left a datacenter must not return to the first few of its instances.

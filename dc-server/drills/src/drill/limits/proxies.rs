@@ -6,7 +6,7 @@ use super::{format_seconds, none_of, zero_limit};
 use crate::{
     drill::history::{DrillHistory, ProxyCall, ProxyClientHistory},
     processes::proxies::UpstreamRoute,
-    report::LimitResult,
+    report::{LimitResult, Measurement},
 };
 
 /// The longest time in which a client may get no response from an upstream.
@@ -17,7 +17,12 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
         return Vec::new();
     }
     let mut results = Vec::from_iter(outage(history));
-    results.extend([no_unaffected_failures(history), no_denied_responses(history)]);
+    if history.proxy_clients.iter().any(|client| client.route.is_allowed) {
+        results.push(no_unaffected_failures(history));
+    }
+    if history.proxy_clients.iter().any(|client| !client.route.is_allowed) {
+        results.push(no_denied_responses(history));
+    }
     results.extend(history.final_state.processes.iter().map(|processes| {
         zero_limit("no proxy fails because of a certificate", &processes.certificate_errors)
     }));
@@ -52,12 +57,16 @@ pub(in crate::drill) fn longest_outage(
 
 fn outage(history: &DrillHistory) -> Option<LimitResult> {
     let (client, longest) = longest_outage(history)?;
-    Some(LimitResult {
-        what: "requests through proxies continue".to_owned(),
-        limit: format!("within {}", format_seconds(OUTAGE_MAX)),
-        measured: format!("after {} ({})", format_seconds(longest), client.route),
-        met: longest <= OUTAGE_MAX,
-    })
+    let silent = history.proxy_clients.iter().find(|it| it.route.is_allowed && it.calls.is_empty());
+    let found = match silent {
+        Some(silent) => Measurement::Missing(format!("no request was sent: {}", silent.route)),
+        None => {
+            let measured = format!("after {} ({})", format_seconds(longest), client.route);
+            Measurement::of(longest <= OUTAGE_MAX, measured)
+        }
+    };
+    let limit = format!("within {}", format_seconds(OUTAGE_MAX));
+    Some(LimitResult::new("requests through proxies continue", limit, found))
 }
 
 fn no_unaffected_failures(history: &DrillHistory) -> LimitResult {
@@ -142,7 +151,7 @@ mod tests {
     fn exceeded(client: ProxyClientHistory) -> Vec<String> {
         let mut history = DrillHistory { proxy_clients: vec![client], ..sample::history() };
         history.faults[0].affected.nodes.insert("sidecar-web-1.dc2".to_owned());
-        evaluate(&history).into_iter().filter(|it| !it.met).map(|it| it.what).collect()
+        evaluate(&history).into_iter().filter(|it| !it.is_met()).map(|it| it.what).collect()
     }
 
     #[test]
@@ -188,6 +197,6 @@ mod tests {
         let certificate_errors = vec!["expired".to_owned()];
         history.final_state.processes =
             Some(ProcessFindings { certificate_errors, ..ProcessFindings::default() });
-        assert!(!evaluate(&history).last().unwrap().met);
+        assert!(!evaluate(&history).last().unwrap().is_met());
     }
 }

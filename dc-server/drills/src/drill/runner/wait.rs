@@ -84,7 +84,7 @@ impl DrillRunner<'_> {
         let what = what.to_owned();
 
         let result = ExpectationResult { what, figure, since, limit: within, met_at: met, missing };
-        self.progress.step(&format!("{:>6.1} s  {result}", self.start.elapsed().as_secs_f64()));
+        self.progress.step(&self.timed(&result.to_string()));
         self.expectations.push(result);
         Ok(met)
     }

@@ -3,7 +3,7 @@
 use crate::report::{
     compare::{Comparison, DrillComparison, FigureChange, LimitChange, LimitOutcome},
     figures,
-    text::Colours,
+    text::{Colours, verdict_style},
     text_layout::{TextPage, TextStyle},
 };
 
@@ -23,8 +23,8 @@ pub fn write(comparison: &Comparison, colours: Colours) -> String {
         }
     }
     let mut limits = comparison.drills.iter().flat_map(|change| &change.limits);
-    let has_unchecked =
-        limits.any(|it| it.after.is_none() && it.before.as_ref().is_some_and(|it| it.met));
+    let has_unchecked = limits
+        .any(|it| it.after.is_none() && it.before.as_ref().is_some_and(|it| it.verdict.is_met()));
     let (style, text) = match (comparison.drills.is_empty(), comparison.passed) {
         (true, _) => (TextStyle::Bad, "The runs have no drill on the same plan in common."),
         (false, true) if has_unchecked => (
@@ -32,7 +32,7 @@ pub fn write(comparison: &Comparison, colours: Colours) -> String {
             "Some limits that were met before were not checked. The others are still met.",
         ),
         (false, true) => (TextStyle::Good, "All limits that were met before are still met."),
-        (false, false) => (TextStyle::Bad, "Limits that were met before are exceeded now."),
+        (false, false) => (TextStyle::Bad, "Limits that were met before are not met now."),
     };
     page.paragraph(style, text);
     page.text
@@ -80,13 +80,12 @@ fn drill(page: &mut TextPage, change: &DrillComparison) {
 }
 
 fn always_met(limit: &LimitChange) -> bool {
-    [&limit.before, &limit.after].iter().all(|o| o.as_ref().is_some_and(|outcome| outcome.met))
+    [&limit.before, &limit.after].iter().all(|o| o.as_ref().is_some_and(|it| it.verdict.is_met()))
 }
 
 fn result_label(outcome: &Option<LimitOutcome>) -> (TextStyle, &'static str) {
     match outcome {
-        Some(LimitOutcome { met: true, .. }) => (TextStyle::Good, "pass"),
-        Some(LimitOutcome { met: false, .. }) => (TextStyle::Bad, "FAIL"),
+        Some(LimitOutcome { verdict, .. }) => (verdict_style(*verdict), verdict.label()),
         None => (TextStyle::Faint, "-"),
     }
 }

@@ -1,7 +1,10 @@
 //! Comparison of two runs.
 
 use super::*;
-use crate::report::{sample, text::Colours};
+use crate::{
+    drill::summary::{RunMetadata, without_result},
+    report::{sample, text::Colours},
+};
 
 fn with(figures: &[(&str, f64)]) -> DrillReport {
     let figures = figures.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect();
@@ -24,7 +27,7 @@ fn regressions_come_first() {
         ("answers_per_second", 20.0),
         ("recovery_seconds", 1.0),
     ]);
-    before.limits[1].met = true;
+    before.limits[1].verdict = Verdict::Met;
     before.limits[1].measured = "0 of 90".to_owned();
     after.limits[0].measured = "2.900 s".to_owned();
     let comparison = compare(&[before], &[after]);
@@ -40,7 +43,7 @@ fn regressions_come_first() {
                  1 s         1 s       same  recovery
                  100          50      -50 %  failed writes
 
-        Limits that were met before are exceeded now.
+        Limits that were met before are not met now.
     "#]]
     .assert_eq(&write(&comparison, Colours::None));
 }
@@ -50,12 +53,12 @@ fn repeated_runs_use_median_figures_and_worst_limits() {
     let runs = |values: [f64; 3]| values.map(|value| with(&[("detection_seconds", value)]));
     let mut before = runs([1.0, 9.0, 2.0]);
     let after = runs([4.0, 1.0, 3.0]);
-    before.iter_mut().for_each(|run| run.limits[1].met = true);
+    before.iter_mut().for_each(|run| run.limits[1].verdict = Verdict::Met);
     let comparison = compare(&before, &after);
     let [change] = comparison.drills.as_slice() else { panic!("{comparison:?}") };
     assert_eq!(change.figures[0].percent, Some(50.0));
     assert!(change.limits[0].newly_exceeded());
-    before[1].limits[1].met = false;
+    before[1].limits[1].verdict = Verdict::Exceeded;
     assert!(compare(&before, &after).passed);
 }
 
@@ -67,4 +70,18 @@ fn unmatched_drills_are_listed() {
     assert_eq!(comparison.only_after, ["lose-datacenter on three-dc"]);
     let text = write(&comparison, Colours::None);
     assert!(text.contains("no drill on the same plan in common"), "{text}");
+}
+
+#[test]
+fn a_limit_that_is_no_longer_tested_is_a_regression() {
+    let mut after = sample::report();
+    after.limits[0].verdict = Verdict::NotTested;
+    assert!(!compare(&[sample::report()], &[after]).passed);
+}
+
+#[test]
+fn a_run_without_a_result_is_a_regression() {
+    let metadata = RunMetadata { drill: sample::report().drill, ..RunMetadata::default() };
+    let aborted = without_result(metadata, "it was interrupted".to_owned());
+    assert!(!compare(&[sample::report()], &[sample::report(), aborted]).passed);
 }

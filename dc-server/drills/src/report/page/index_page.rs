@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 
 use crate::report::{
-    DrillReport, figures,
+    DrillReport, Verdict, figures,
     files::PAGE,
-    page::{document, format_date, result_icon},
+    page::{document, format_date, result_icon, verdict_cell, verdict_class},
 };
 
 /// Number of figures shown as columns.
@@ -15,18 +15,19 @@ const FIGURES_MAX: usize = 4;
 
 /// `entries` has the name of each drill's subdirectory.
 pub fn index(entries: &[(String, DrillReport)]) -> String {
-    let failed = entries.iter().filter(|(_, report)| !report.passed).count();
+    let failed = entries.iter().filter(|(_, report)| !report.has_passed()).count();
+    let verdict = entries.iter().map(|(_, report)| report.verdict).max().unwrap_or_default();
     let title = match (failed, entries.len()) {
         (_, 0) => "No drills were run.".to_owned(),
         (0, 1) => "The drill met all limits.".to_owned(),
         (0, all) => format!("All {all} drills met all limits."),
-        (failed, all) => format!("{failed} of {all} drills exceeded a limit."),
+        (failed, all) => format!("{failed} of {all} drills did not pass."),
     };
     let began = entries.iter().map(|(_, report)| report.began.as_str()).min().unwrap_or("");
     let body = html! {
-        header class=(if failed == 0 { "pass" } else { "fail" }) {
+        header class=(verdict_class(verdict)) {
             p.drill { b { "Drills" } }
-            h1 { (result_icon(failed == 0)) span { (title) } }
+            h1 { (result_icon(verdict)) span { (title) } }
             p.environment { (format_date(began)) }
         }
         (table(entries))
@@ -43,9 +44,8 @@ fn table(entries: &[(String, DrillReport)]) -> Markup {
             }
             tbody {
                 @for (dir, report) in entries {
-                    @let state = if report.passed { "pass" } else { "fail" };
-                    tr class=(state) {
-                        td.state { (result_icon(report.passed)) span { (state) } }
+                    tr class=(verdict_class(report.verdict)) {
+                        (verdict_cell(report.verdict))
                         td.what { a href=(format!("{dir}/{PAGE}")) { (report.drill) } " on " (report.plan) p { (report.about) } }
                         td.limit data-name="limits" { (limits_summary(report)) }
                         @for name in &names {
@@ -62,9 +62,10 @@ fn table(entries: &[(String, DrillReport)]) -> Markup {
 
 fn limits_summary(report: &DrillReport) -> String {
     let all = report.limits.len();
-    match report.limits.iter().filter(|bound| !bound.met).count() {
-        0 => format!("{all} met"),
-        failed => format!("{failed} of {all} exceeded"),
+    match (report.count(Verdict::Exceeded), report.count(Verdict::NotTested)) {
+        (0, 0) => format!("{all} met"),
+        (0, untested) => format!("{untested} of {all} not tested"),
+        (exceeded, _) => format!("{exceeded} of {all} exceeded"),
     }
 }
 

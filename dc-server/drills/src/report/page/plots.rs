@@ -49,8 +49,7 @@ pub(super) fn section(report: &DrillReport) -> Markup {
     let plots = Plots { report, axis, buckets, datacenters };
     html! {
         @if !plots.datacenters.is_empty() || !report.verdicts.is_empty() || !report.lanes.is_empty() {
-            section {
-                h2 { "Measurements" }
+            section.plots aria-label="Measurements" {
                 p.note {
                     "All plots show seconds since the first fault. "
                     span.key { i.swatch.shade {} "active fault" }
@@ -92,7 +91,6 @@ impl Plots<'_> {
         }
         html! {
             @if !rows.is_empty() {
-                h3 { "Faults" }
                 div.lanes {
                     (self.axis.backdrop(&[]))
                     @for (what, spans) in &rows {
@@ -108,7 +106,6 @@ impl Plots<'_> {
                         }
                     }
                 }
-                (self.axis.labels())
             }
         }
     }

@@ -10,14 +10,6 @@ const LETTERS_MAX: f64 = 45.0;
 pub(super) fn section(report: &DrillReport, axis: &Axis) -> Markup {
     let mut last = None;
     html! {
-        h3 { "Probes, detection and failover" }
-        p.note {
-            span.key { i.swatch.healthy {} "as before the faults" } " "
-            span.key { i.swatch.lossy {} "changed" } " "
-            span.key { i.swatch.partial {} "failed or lost" } " "
-            span.key { i.swatch.left {} "unknown" }
-            " A lane of lookups shows which datacenter answered the callers that are named on the left."
-        }
         div.lanes {
             (axis.backdrop(&report.faults))
             @for lane in &report.lanes {
@@ -32,6 +24,13 @@ pub(super) fn section(report: &DrillReport, axis: &Axis) -> Markup {
             }
         }
         (axis.labels())
+        p.note {
+            span.key { i.swatch.healthy {} "as before the faults" } " "
+            span.key { i.swatch.lossy {} "changed" } " "
+            span.key { i.swatch.partial {} "failed or lost" } " "
+            span.key { i.swatch.left {} "unknown" }
+            " A lane of lookups shows which datacenter answered the callers that are named on the left."
+        }
     }
 }
 

@@ -39,9 +39,20 @@ fn untrusted_text_is_escaped() {
 fn result_is_the_headline() {
     let mut report = sample::report();
     assert!(write(&report).contains("<span>1 of 2 limits was exceeded.</span></h1>"));
-    report.limits.iter_mut().for_each(|limit| limit.met = true);
-    report.passed = true;
+    report.limits.iter_mut().for_each(|limit| limit.verdict = Verdict::Met);
     assert!(write(&report).contains("<span>All limits were met.</span></h1>"));
+}
+
+#[test]
+fn the_head_has_each_result_once_and_the_plot_follows() {
+    let mut report = sample::report();
+    report.add_limits([LimitResult::skipped_step("promote dc2", "no primary".to_owned())]);
+    let page = write(&report);
+    let (head, rest) = page.split_once("<body>").unwrap().1.split_once("</header>").unwrap();
+    for text in ["1 of 3 limits was exceeded, and 1 was not tested.", "1 of 96", "no primary"] {
+        assert_eq!(head.matches(text).count(), 1, "{text}: {head}");
+    }
+    assert!(rest.starts_with(r#"<section class="plots""#), "{rest}");
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn summary_shows_timeline_limits_and_result() {
           -  dc2: key a/1 was acknowledged, but is missing
 
         1 of 2 limits was exceeded.
-          no acknowledged write is lost
+          no acknowledged write is lost: 1 of 96
     "#]]
     .assert_eq(&write(&sample::report(), Colours::None));
 }

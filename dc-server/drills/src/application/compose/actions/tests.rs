@@ -1,40 +1,10 @@
 //! What the faults of drill files do to the containers of a project.
 
-use serde_json::json;
-
 use super::*;
 use crate::{
-    application::{compose::container::CausewayProcess, steps::parse_alone},
+    application::{compose::sample::project, steps::parse_alone},
     drill::script::DrillScript,
 };
-
-/// Returns containers with the addresses 10.0.0.1 and so on. Each has a name, a datacenter and a network mode.
-fn project(services: &[(&str, Option<&str>, &str)]) -> Vec<Member> {
-    let containers = (1..).zip(services).map(|(number, (name, dc, mode))| {
-        let mut labels = json!({ "com.docker.compose.service": name });
-        if let Some(dc) = dc {
-            labels[members::DATACENTER_LABEL] = json!(dc);
-        }
-        let networks = match *mode {
-            "bridge" => json!({ "default": { "IPAddress": format!("10.0.0.{number}") } }),
-            _ => json!({}),
-        };
-        let state = json!({ "Running": true, "Restarting": false, "Paused": false, "ExitCode": 0, "StartedAt": "" });
-        serde_json::from_value(json!({
-            "Id": name,
-            "State": state,
-            "Config": { "Labels": labels },
-            "HostConfig": { "NetworkMode": mode },
-            "NetworkSettings": { "Networks": networks },
-        }))
-        .unwrap()
-    });
-    let mut members = Member::from_containers(containers.collect()).unwrap();
-    for member in members.iter_mut().filter(|member| member.name.starts_with("agent")) {
-        member.process = Some(CausewayProcess::Agent(None));
-    }
-    members
-}
 
 fn two_datacenters() -> Vec<Member> {
     project(&[
@@ -46,7 +16,7 @@ fn two_datacenters() -> Vec<Member> {
     ])
 }
 
-fn action(members: &[Member], step: &str) -> Result<Action, String> {
+fn action(members: &[Member], step: &str) -> Result<Action, Obstacle> {
     let script = parse_alone("test", &format!("about = ''\n[[step]]\n{step}")).unwrap();
     Action::of(script.faults().next().unwrap(), members, &BTreeMap::new())
 }
@@ -110,7 +80,10 @@ fn blocked_applications_leave_only_udp_among_agents() {
 fn the_network_of_the_host_is_never_impaired() {
     let members = project(&[("a", Some("dc1"), "bridge"), ("b", Some("dc2"), "host")]);
     let refused = action(&members, "break = 'link'\nfrom = 'dc1'\nto = 'dc2'\ncut = true");
-    assert_eq!(refused.unwrap_err(), "b has no network of its own in the project");
+    assert_eq!(
+        refused,
+        Err(Obstacle::CannotInject("b has no network of its own in the project".to_owned()))
+    );
 }
 
 #[test]

@@ -1,0 +1,64 @@
+//! Compose projects for tests, without Docker.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{
+    ComposeTarget,
+    container::CausewayProcess,
+    discovery::DiscoveredProject,
+    members::{self, Member},
+};
+use crate::application::companion::image::CompanionImage;
+
+/// A name, a datacenter and a network mode.
+pub(in crate::application) type Service<'a> = (&'a str, Option<&'a str>, &'a str);
+
+/// Returns containers with the addresses 10.0.0.1 and so on.
+pub(super) fn project(services: &[Service<'_>]) -> Vec<Member> {
+    let containers = (1..).zip(services).map(|(number, (name, dc, mode))| {
+        let mut labels = json!({ "com.docker.compose.service": name });
+        if let Some(dc) = dc {
+            labels[members::DATACENTER_LABEL] = json!(dc);
+        }
+        let networks = match *mode {
+            "bridge" => json!({ "default": { "IPAddress": format!("10.0.0.{number}") } }),
+            _ => json!({}),
+        };
+        let state = json!({ "Running": true, "Restarting": false, "Paused": false, "ExitCode": 0, "StartedAt": "" });
+        serde_json::from_value(json!({
+            "Id": name,
+            "State": state,
+            "Config": { "Labels": labels },
+            "HostConfig": { "NetworkMode": mode },
+            "NetworkSettings": { "Networks": networks },
+        }))
+        .unwrap()
+    });
+    let mut members = Member::from_containers(containers.collect()).unwrap();
+    for member in members.iter_mut().filter(|member| member.name.starts_with("agent")) {
+        member.process = Some(CausewayProcess::Agent(None));
+    }
+    members
+}
+
+pub(in crate::application) fn target(services: &[Service<'_>]) -> ComposeTarget {
+    let projects = vec!["shop".to_owned()];
+    let found = DiscoveredProject {
+        members: project(services),
+        notes: Vec::new(),
+        started_by: Instant::now(),
+    };
+    ComposeTarget {
+        layout: found.layout(&projects),
+        projects,
+        image: CompanionImage::tagged(String::new()),
+        token: None,
+        locks: Vec::new(),
+        members: found.members,
+        active: BTreeMap::new(),
+        events: Vec::new(),
+    }
+}

@@ -1,0 +1,245 @@
+//! Starts stopped containers again as Compose would: each one after its dependencies are ready.
+//!
+//! `docker-compose up` cannot do this for the drill. It would create containers anew if a file or a variable has changed.
+//! Version 2 of Compose writes `depends_on` into a label; for version 1, `docker-compose config` resolves the files.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    time::Duration,
+};
+
+use tokio::{
+    process::Command,
+    time::{Instant, sleep},
+};
+use yaml_rust2::{Yaml, YamlLoader};
+
+use super::container::{self, Container};
+use crate::processes::containers::{docker, run_command};
+
+const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
+
+/// After this time, the containers that still wait are started anyway.
+const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(120);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a container must have run to count as back.
+const EXIT_TIME: Duration = Duration::from_secs(3);
+
+/// For each service, the services that it needs.
+type Dependencies = BTreeMap<String, Vec<(String, Condition)>>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Started,
+    Healthy,
+    Completed,
+}
+
+/// Starts those of the containers that still exist and are stopped. Returns how long Docker and Compose took for that,
+/// without the time spent waiting for dependencies.
+pub(super) async fn start(
+    project: &str,
+    ids: &[&str],
+    report: &dyn Fn(&str),
+) -> io::Result<Duration> {
+    let began = Instant::now();
+    let mut all = container::of_project(project).await?;
+    let dependencies = read_dependencies(&all).await.unwrap_or_else(|reason| {
+        report(&format!("cannot read depends_on of {project}, so its containers start in their former order: {reason}"));
+        Dependencies::new()
+    });
+
+    let mut started = BTreeSet::new();
+    let mut announced = BTreeSet::new();
+    let mut waited = Duration::ZERO;
+    // A container that cannot start must not keep the others down.
+    let mut result = Ok(());
+    loop {
+        let is_pending = |it: &Container| {
+            ids.contains(&it.id.as_str()) && !it.is_alive() && !started.contains(&it.id)
+        };
+        let state = StartupState {
+            all: &all,
+            dependencies: &dependencies,
+            started: &started,
+            is_pending: &is_pending,
+        };
+        let (mut ready, blocked): (Vec<_>, Vec<_>) = all
+            .iter()
+            .filter(|it| is_pending(it))
+            .map(|it| (it, state.blocker(it).filter(|_| waited < DEPENDENCY_TIMEOUT)))
+            .partition(|(_, blocker)| blocker.is_none());
+        if ready.is_empty() && blocked.is_empty() {
+            return result.map(|()| began.elapsed().saturating_sub(waited));
+        }
+
+        if ready.is_empty() {
+            for (waiting, blocker) in blocked {
+                let line =
+                    format!("{} waits for {}", waiting.service(), blocker.unwrap_or_default());
+                if announced.insert(line.clone()) {
+                    report(&line);
+                }
+            }
+            let since = Instant::now();
+            sleep(POLL_INTERVAL).await;
+            all = container::of_project(project).await?;
+            waited += since.elapsed();
+        } else {
+            // Compose has started each container after its dependencies.
+            ready.sort_by_key(|(it, _)| (it.network_owner().is_some(), it.started_at()));
+            let outcome =
+                docker(["start"].into_iter().chain(ready.iter().map(|(it, _)| it.id.as_str())))
+                    .await;
+            result = result.and(outcome.map(drop));
+            let ready = Vec::from_iter(ready.into_iter().map(|(it, _)| it.id.clone()));
+            started.extend(ready);
+            all = container::of_project(project).await?;
+        }
+    }
+}
+
+/// Waits briefly, and says which of these containers do not run.
+pub(super) async fn not_returned(projects: &[String], ids: &[&str]) -> Vec<String> {
+    if ids.is_empty() {
+        return Vec::new();
+    }
+    sleep(EXIT_TIME).await;
+    let all = match container::of_projects(projects).await {
+        Ok(all) => all,
+        Err(error) => {
+            return vec![format!("cannot check whether the containers came back: {error}")];
+        }
+    };
+    let stopped = all.iter().filter(|it| ids.contains(&it.id.as_str()) && !it.is_running());
+    let describe = |it: &Container| {
+        format!(
+            "{} did not come back: it exited with code {}. Start it with docker-compose up -d in the project {}",
+            it.service(),
+            it.state.exit_code,
+            it.project()
+        )
+    };
+    stopped.map(describe).collect()
+}
+
+struct StartupState<'a> {
+    all: &'a [Container],
+    dependencies: &'a Dependencies,
+    /// The containers that the drill has started so far.
+    started: &'a BTreeSet<String>,
+    is_pending: &'a dyn Fn(&Container) -> bool,
+}
+
+impl<'a> StartupState<'a> {
+    /// Returns a service for which a container has to wait.
+    fn blocker(&self, container: &Container) -> Option<&'a str> {
+        let needed = self.dependencies.get(container.service()).map_or(&[][..], Vec::as_slice);
+        let blocks = |other: &&Container| {
+            let owns_network = container.network_owner() == Some(other.id.as_str());
+            let mut conditions = needed.iter().filter(|(service, _)| service == other.service());
+            (owns_network && (self.is_pending)(other))
+                || conditions.any(|(_, it)| !self.is_ready(other, *it))
+        };
+        self.all.iter().find(blocks).map(Container::service)
+    }
+
+    /// Waiting does not help if a dependency is down for another reason, so that counts as ready.
+    fn is_ready(&self, dependency: &Container, condition: Condition) -> bool {
+        let is_restarted = self.started.contains(&dependency.id);
+        match (condition, dependency.health()) {
+            _ if (self.is_pending)(dependency) => false,
+            _ if !dependency.is_alive() || dependency.state.paused => true,
+            (Condition::Started, _) | (Condition::Healthy, None | Some("healthy")) => true,
+            (Condition::Healthy, Some(health)) => health != "starting" && !is_restarted,
+            (Condition::Completed, _) => false,
+        }
+    }
+}
+
+async fn read_dependencies(all: &[Container]) -> Result<Dependencies, String> {
+    let labelled = all
+        .iter()
+        .filter_map(|it| Some((it.service().to_owned(), parse_label(it.label(DEPENDS_ON_LABEL)?))));
+    let labelled = Dependencies::from_iter(labelled);
+    // Without a health check, the former order of the containers satisfies their dependencies.
+    if !labelled.is_empty() || all.iter().all(|container| container.health().is_none()) {
+        return Ok(labelled);
+    }
+
+    let files =
+        all.iter().filter_map(Container::compose_files).max_by_key(|(_, files)| files.len());
+    let (dir, files) = files.ok_or("its files are not on this machine")?;
+    let resolve = async |options: &[&str]| {
+        let mut command = Command::new("docker-compose");
+        command.arg("--project-directory").arg(dir).current_dir(dir);
+        files.iter().for_each(|file| _ = command.arg("--file").arg(file));
+        run_command(command.arg("config").args(options)).await
+    };
+    // The variables with which the project was started may not be set now.
+    let config = match resolve(&[]).await {
+        Ok(config) => config,
+        Err(_) => resolve(&["--no-interpolate"]).await.map_err(|error| error.to_string())?,
+    };
+    parse_config(&config)
+}
+
+/// Parses `SERVICE:CONDITION:RESTART,…`. Early versions of Compose 2 only write the services.
+fn parse_label(label: &str) -> Vec<(String, Condition)> {
+    let entries = label.split(',').filter(|entry| !entry.is_empty()).map(|entry| {
+        let mut parts = entry.split(':');
+        (parts.next().unwrap_or_default().to_owned(), Condition::named(parts.next()))
+    });
+    entries.collect()
+}
+
+/// Parses the output of `docker-compose config`, in which `depends_on` is a list or a map.
+fn parse_config(config: &str) -> Result<Dependencies, String> {
+    let documents = YamlLoader::load_from_str(config).map_err(|error| error.to_string())?;
+    let services = documents.first().and_then(|root| root["services"].as_hash());
+    let needed_by = |service: &Yaml| {
+        let depends_on = &service["depends_on"];
+        let listed = depends_on.as_vec().into_iter().flatten().map(|name| (name, None));
+        let mapped = depends_on.as_hash().into_iter().flatten();
+        let mapped = mapped.map(|(name, options)| (name, options["condition"].as_str()));
+        let parse = |(name, condition): (&Yaml, _)| {
+            Some((name.as_str()?.to_owned(), Condition::named(condition)))
+        };
+        listed.chain(mapped).filter_map(parse).collect()
+    };
+    let services = services.ok_or("docker-compose config has printed no services")?.iter();
+    Ok(services
+        .filter_map(|(name, service)| Some((name.as_str()?.to_owned(), needed_by(service))))
+        .collect())
+}
+
+impl Condition {
+    fn named(name: Option<&str>) -> Self {
+        match name {
+            Some("service_healthy") => Self::Healthy,
+            Some("service_completed_successfully") => Self::Completed,
+            _ => Self::Started,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_versions_of_compose_give_the_same_dependencies() {
+        let config = "services:\n  web:\n    depends_on:\n      db:\n        condition: service_healthy\n      \
+                      cache:\n        condition: service_started\n  db:\n    depends_on:\n    - disk\n  cache: {}\n";
+        let parsed = parse_config(config).unwrap();
+        assert_eq!(
+            parsed["web"],
+            parse_label("db:service_healthy:false,cache:service_started:true")
+        );
+        assert_eq!(parsed["web"][0], ("db".to_owned(), Condition::Healthy));
+        assert_eq!((&parsed["db"], &parsed["cache"]), (&parse_label("disk"), &parse_label("")));
+    }
+}

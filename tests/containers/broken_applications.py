@@ -27,13 +27,14 @@ def page_probe(script: str) -> str:
     """
 
 
-def data_probe(script: str, places: list[str], reconcile: str) -> str:
+def data_probe(script: str, places: list[str], reconcile: str, list_from: str | None = None) -> str:
+    origin = f', from = "{list_from}"' if list_from else ""
     return f"""
         [[probe]]
         name = "orders"
         from = {places}
         write = {{ http = "http://127.0.0.1/cgi-bin/{script}?{{record}}" }}
-        list = {{ http = "http://127.0.0.1/cgi-bin/{script}" }}
+        list = {{ http = "http://127.0.0.1/cgi-bin/{script}"{origin} }}
         interval = "500ms"
         timeout = "8s"
         outage_max = "30s"
@@ -51,11 +52,12 @@ def names_web2(report: Report) -> None:
 
 
 WEB = {"client": service("dc1"), "web2": service("dc2"), "web3": service("dc3")}
+BACKENDS = {"BACKENDS": "primary/cgi-bin/primary standby/cgi-bin/standby"}
 DATABASE = {
     # Like a public address, front has no datacenter, so it reaches both sides of a cut.
-    "front": service(None, environment={"BACKENDS": "primary/cgi-bin/primary standby/cgi-bin/standby"}),
+    "front": service(None, environment=BACKENDS),
     "primary": service("dc2", environment={"AFTER_CRASH": "demote"}),
-    "standby": service("dc1", f"/www/cgi-bin/monitor & exec {SERVE}"),
+    "standby": service("dc1", f"/www/cgi-bin/monitor & exec {SERVE}", environment=BACKENDS),
 }
 SHARDS = {
     "node1": service("dc1", environment={"PEERS": "node2 node3"}),
@@ -115,7 +117,7 @@ APPLICATIONS = {
         repaired="synchronous",
         # The monitor needs up to 7 s to promote the standby, and up to 16 s after the cut to demote the primary.
         drill=("split-wan", "-for=15s"),
-        probes=data_probe("proxy", ["front"], reconcile="30s"),
+        probes=data_probe("proxy", ["front"], reconcile="30s", list_from="dc1"),
         exceeded="lost records of orders from front",
     ),
     "asynchronous_replication": Application(

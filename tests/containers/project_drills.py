@@ -102,7 +102,8 @@ def records_behind_cut(project: Project) -> None:
     project.up({"web1": service("dc1"), "web2": service("dc2")})
     # The second probe sends packets for the cut to drop.
     project.write("probes.toml", data_probe("127.0.0.1", origin="dc2") + probe("web2"))
-    project.drill(*CUT, BRIEFLY).expect({"lost records of orders from dc2": "exceeded", OUTAGE: "exceeded"})
+    report = project.drill(*CUT, BRIEFLY)
+    report.expect({"temporarily missing records of orders from dc2": "exceeded", OUTAGE: "exceeded"})
 
 
 def container_outside_project(project: Project) -> None:
@@ -221,6 +222,24 @@ def overlapping_faults(project: Project) -> None:
         assert (late - early).total_seconds() >= 8, f"{first} started at {early}, both at {late}\n{report.output}"
 
 
+def kill_during_freeze(project: Project) -> None:
+    """A killed container that is also frozen must not run when only the kill is cleared."""
+    project.up({"web1": service("dc1"), "web2": service("dc2")})
+    steps = """
+        about = "Kill a frozen container"
+        step = [
+            { break = "freeze", nodes = "dc2" },
+            { break = "kill", nodes = "dc2" },
+            { recover = "kill" },
+            { run = "3s" },
+            { recover = "all" },
+        ]
+    """
+    project.write("overlap.toml", steps + probe("web1"))
+    project.drill("run", "overlap.toml").expect({})
+    assert project.status("web2") == "running"
+
+
 SCENARIOS = {
     scenario.__name__: scenario
     for scenario in (
@@ -229,6 +248,7 @@ SCENARIOS = {
         cut_without_packets,
         project_for_each_datacenter,
         overlapping_faults,
+        kill_during_freeze,
         container_does_not_return,
         records_behind_cut,
         no_probe_runs,

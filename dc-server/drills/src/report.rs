@@ -166,7 +166,7 @@ pub struct FaultSpan {
     /// The containers that the fault has reached.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hit: Vec<String>,
-    /// The other containers of their datacenters, and those without a datacenter, each with the reason.
+    /// The other containers, each with its datacenter or the reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spared: Vec<String>,
 }

@@ -9,7 +9,7 @@ const BYPASS_HINT: &str = "Probe across the link, with large responses for a lim
 pub struct FaultEvidence {
     /// The names of the containers that the fault has reached.
     pub(super) hit: Vec<String>,
-    /// The containers that a reader may have expected among them, each with the reason.
+    /// The other containers, each with its datacenter or the reason.
     pub(super) spared: Vec<String>,
     pub(super) effect: ObservedEffect,
 }

@@ -36,9 +36,8 @@ pub(super) struct Lister {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum PlaceState {
+    /// It sees what the probe writes, so it must have all records at the end.
     Usable,
-    /// It has listed the records during a fault, so it lists them at the end, too.
-    Used,
     /// It can list, but does not see what the probe writes. Its list says nothing about lost records.
     Separate,
     /// Why it could not list before the first fault.
@@ -88,12 +87,7 @@ impl Lister {
 
         let survivors = || self.places.iter().filter(|(place, _)| place.survives(loss));
         let usable = survivors().filter(|(_, state)| state.lock().unusable_reason().is_none());
-        let listings = join_all(usable.map(async |(place, state)| {
-            if *state.lock() == PlaceState::Usable {
-                *state.lock() = PlaceState::Used;
-            }
-            self.listing(place).await
-        }));
+        let listings = join_all(usable.map(|(place, _)| self.listing(place)));
         let most_records = |listing: &Listing| listing.counts.as_ref().ok().map(RecordCounts::len);
         listings.await.into_iter().max_by_key(most_records).unwrap_or_else(|| {
             let reason = survivors().find_map(|(_, state)| state.lock().unusable_reason());
@@ -107,11 +101,11 @@ impl Lister {
         })
     }
 
-    /// Lists from the usual place, and from the stand-ins that were used: after a cut, each side may keep its own records.
+    /// Lists from the usual place, and from the stand-ins: after a fault in links, each side may keep its own records.
     pub(super) async fn list_last(&self) -> Vec<Listing> {
         let mut listings = Vec::new();
-        for (position, (place, state)) in self.places.iter().enumerate() {
-            if position == 0 || *state.lock() == PlaceState::Used {
+        for (place, state) in &self.places {
+            if *state.lock() == PlaceState::Usable {
                 listings.push(self.listing(place).await);
             }
         }
@@ -162,7 +156,7 @@ impl PlaceState {
     fn unusable_reason(&self) -> Option<String> {
         match self {
             Self::Unusable(reason) => Some(reason.clone()),
-            Self::Usable | Self::Used | Self::Separate => None,
+            Self::Usable | Self::Separate => None,
         }
     }
 }

@@ -145,6 +145,10 @@ impl Prober {
         covered >= Some(WARM_UP.max(self.probe.timeout))
     }
 
+    pub(super) fn is_failing(&self) -> bool {
+        self.last_outage().is_some_and(|outage| !outage.has_ended)
+    }
+
     pub(super) fn last_outage(&self) -> Option<Outage> {
         outage::outages(&self.attempts.lock(), self.probe.calm()).pop()
     }

@@ -357,8 +357,7 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
 
     /// Waits briefly. Meanwhile it shows the progress, and notices Ctrl-C and changes of the containers.
     async fn pause(&mut self, phase: &str, time: Duration) -> Result<(), ApplicationError> {
-        let failing =
-            self.probers.iter().filter(|it| it.last_outage().is_some_and(|it| !it.has_ended));
+        let failing = self.probers.iter().filter(|prober| prober.is_failing());
         let failing =
             String::from_iter(failing.map(|prober| format!("  [{} fails]", prober.probe.name)));
         self.terminal.show(&format!("{phase}{failing}"));

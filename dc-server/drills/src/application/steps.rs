@@ -142,6 +142,12 @@ impl ApplicationDrill {
             drill.probes.iter().filter_map(|placed| blind_spot(placed, &drill.script, layout));
         drill.warnings.extend(blind_spots);
         drill.describe_lists(layout);
+        if request.source == DrillSource::File {
+            let keys = DrillScript::federation_keys(request.text).into_iter();
+            drill.actions.extend(keys.map(|key| {
+                format!("ignore the key {key}, which only applies to a test federation")
+            }));
+        }
         Ok(drill)
     }
 
@@ -189,10 +195,10 @@ impl ApplicationDrill {
     /// Returns what these faults take away; `None` if all records stay reachable.
     pub(super) fn loss(&self, faults: &[&DrillFault], layout: &ApplicationLayout) -> Option<Loss> {
         let mut loss: Option<Loss> = None;
-        for fault in faults {
+        for fault in faults.iter().filter(|fault| !fault.is_partial()) {
             let is_cut = matches!(fault.kind().name, "link" | "block-applications")
                 && !fault.is_within_datacenter();
-            for selector in self.lost_side(fault) {
+            for selector in self.affected_side(fault) {
                 let loss = loss.get_or_insert_default();
                 // The user's own programs may cut the host off, too.
                 loss.is_cut |= is_cut && layout.members.is_some();
@@ -204,11 +210,10 @@ impl ApplicationDrill {
         loss
     }
 
-    /// Returns the side whose records a fault makes unreachable, as its loss would. It is empty for other faults.
-    fn lost_side<'a>(&self, fault: &'a DrillFault) -> &'a [NodeSelector] {
+    /// Returns the side that a fault stops, or separates from the rest. It is empty for a drain.
+    fn affected_side<'a>(&self, fault: &'a DrillFault) -> &'a [NodeSelector] {
         let is_target = |side: &[NodeSelector]| side.iter().all(|selector| selector.dc == self.dc);
         match fault {
-            _ if fault.is_partial() => &[],
             DrillFault::Nodes { kind, .. }
                 if matches!(kind.lookups, LookupEffect::Drain | LookupEffect::Maintenance) =>
             {
@@ -280,7 +285,7 @@ impl ApplicationDrill {
         context: ScriptContext<'_>,
         target: &impl FaultTarget,
     ) -> Result<Vec<PlacedProbe>, StepsError> {
-        let lost = self.script.faults().flat_map(|fault| self.lost_side(fault));
+        let lost = self.script.faults().flat_map(|fault| self.affected_side(fault));
         let endangered = BTreeSet::from_iter(lost.map(|selector| &selector.dc));
         let mut placed: Vec<PlacedProbe> = Vec::new();
         for probe in probes {

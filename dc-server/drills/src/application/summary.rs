@@ -116,7 +116,9 @@ fn add_evidence(report: &mut DrillReport, evidence: &BTreeMap<usize, FaultEviden
         };
         let effect = evidence.describe().or_else(|missed| symptom().ok_or(missed));
         fault.effect = effect.clone().unwrap_or_else(|missed| missed.effect.to_owned());
-        fault.hit.clone_from(&evidence.hit);
+        if effect.is_ok() {
+            fault.hit.clone_from(&evidence.hit);
+        }
         fault.spared.clone_from(&evidence.spared);
         effects.push(effect.map_err(|it| format!("\"{}\" {}. {}", fault.what, it.effect, it.hint)));
         report

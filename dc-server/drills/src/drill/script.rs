@@ -272,6 +272,13 @@ impl DrillScript {
         document::read(text, |root| Ok(root.has("step"))).unwrap_or_default()
     }
 
+    /// Returns the keys of a file that only describe a test federation.
+    pub(crate) fn federation_keys(text: &str) -> Vec<&'static str> {
+        let present =
+            |key: &&str| document::read(text, |root| Ok(root.has(key))).unwrap_or_default();
+        ["plan", "instances", "callers"].into_iter().filter(present).collect()
+    }
+
     /// Returns whether a drill repeats its steps for each site.
     pub fn needs_sites(text: &str) -> bool {
         document::read(text, |root| root.flag("each_site")).unwrap_or_default()

@@ -31,6 +31,12 @@ pub(super) struct ExternalFederation {
     targets: DrillTargets,
 }
 
+impl ExternalFederation {
+    pub(super) fn has_services(&self) -> bool {
+        !self.targets.services.is_empty()
+    }
+}
+
 /// Runs the client workload until Ctrl-C or the end of the duration.
 pub(super) async fn watch(
     context: &DrillContext<'_>,

@@ -165,6 +165,7 @@ async fn run_on(
         |line: &str| if is_dry_run { println!("{line}") } else { context.progress.step(line) };
     say(&layout.description);
     layout.overview.iter().for_each(|line| say(&format!("  {line}")));
+    let times = repetitions(args)?;
     let dc = &target_datacenter(args, &plan)?;
     let tasks = select_tasks(context, positional, &plan)?;
     let drills = adapt_drills(context, &tasks, (dc, probes), target, &say)?;
@@ -182,7 +183,7 @@ async fn run_on(
     let run = async |drill: &ApplicationDrill, _: &str, interrupt: &mut Interrupt| {
         run_drill(context, drill, dc, target, interrupt).await
     };
-    run_drills(context, &drills, repetitions(args)?, run).await
+    run_drills(context, &drills, times, run).await
 }
 
 /// Returns the drills that can run on the application, and says what each one will do.

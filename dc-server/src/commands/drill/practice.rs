@@ -12,6 +12,7 @@ use anyhow::{Context, anyhow, bail};
 use cli::interrupt::Interrupt;
 use drills::{
     http_client::HttpClient,
+    processes::progress::ProgressReporter,
     report::{DrillReport, LimitResult, Measurement},
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -34,6 +35,9 @@ const FAILURES_MAX: usize = 30;
 /// How long to wait for the result after the clients have stopped.
 const RESULT_POLLS: usize = 30;
 
+const NO_SERVICES: &str = "the agents show no healthy service to look up. Name an agent that has callers with -against; \
+                           with ACLs, the token needs service:read and node:read";
+
 pub(super) async fn run(
     context: &DrillContext<'_>,
     dc: &str,
@@ -49,7 +53,11 @@ pub(super) async fn run(
     let Some(agent) = federation.agents.first().copied() else { bail!("no agent: set -against") };
     let practice = Practice { http: federation.http.clone(), agent, dc };
     let before = practice.result().await?;
+    if !federation.has_services() {
+        context.progress.step(&format!("Warning: the practice will not pass: {NO_SERVICES}."));
+    }
     practice.start(context).await?;
+    context.progress.step(&format!("the practice has begun: lookups behave as if {dc} were lost"));
     let about = "Lookups behave as if a datacenter were lost";
     let end = async {
         let mut failures = 0;
@@ -68,6 +76,11 @@ pub(super) async fn run(
         format!("the practice may still be running: end it with `causeway federation return {dc}`")
     });
     let mut report = ended.and(report)?;
+    if !federation.has_services() {
+        let found = Measurement::Missing(NO_SERVICES.to_owned());
+        report.add_limits([LimitResult::new("no service lookup fails", "0", found)]);
+    }
+
     for _ in 0..RESULT_POLLS {
         let latest = practice.result().await?;
         if let Some(result) = latest.filter(|result| Some(result) != before.as_ref()) {
@@ -95,7 +108,7 @@ impl Practice<'_> {
         for (name, text) in lists.chain(value("override").map(|rules| ("override", rules))) {
             query.push_str(&format!("&{name}={}", utf8_percent_encode(text, NON_ALPHANUMERIC)));
         }
-        let answer = self.put("drain", &query).await?;
+        let answer = self.put("drain", &query).await.context("the practice was not started")?;
         if answer.drain.is_some() {
             return Ok(());
         }

@@ -42,6 +42,8 @@ pub(super) fn warnings(args: &ParsedArgs, is_application: bool) -> Vec<String> {
         let last = args.value(flag).unwrap_or_default();
         let warning = if !used.concat().contains(flag) {
             format!("Warning: -{flag} has no effect on {form}.")
+        } else if *flag == "format" && args.is_set("dry-run") {
+            "Warning: -format has no effect on a dry run.".to_owned()
         } else if value != last && !REPEATABLE.contains(flag) {
             format!("Warning: -{flag} cannot be repeated: only its last value is used.")
         } else {

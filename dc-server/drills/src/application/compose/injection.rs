@@ -200,17 +200,16 @@ impl ComposeTarget {
 
         let is_target =
             |dc: &Datacenter| active.fault.selectors().any(|selector| selector.dc == *dc);
-        let spared =
-            (0..self.members.len()).filter(|index| !hit.contains(index)).filter_map(|index| {
-                let member = &self.members[index];
-                let reason = match &member.place {
-                    Some(dc) if !is_target(dc) => return None,
-                    _ if !member.container.is_running() => "not running",
-                    Some(_) => "not selected",
-                    None => "no datacenter",
-                };
-                Some(format!("{} ({reason})", members::title(&self.members, index)))
-            });
+        let spared = (0..self.members.len()).filter(|index| !hit.contains(index)).map(|index| {
+            let member = &self.members[index];
+            let reason = match &member.place {
+                Some(dc) if !is_target(dc) => dc.as_str(),
+                _ if !member.container.is_running() => "not running",
+                Some(_) => "not selected",
+                None => "no datacenter",
+            };
+            format!("{} ({reason})", members::title(&self.members, index))
+        });
         let spared = spared.collect();
         FaultEvidence {
             hit: hit.iter().map(|index| members::title(&self.members, *index)).collect(),

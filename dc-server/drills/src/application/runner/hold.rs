@@ -1,13 +1,13 @@
 //! Waits during and after faults: for the probes, for the states that a drill expects, and for the recovery.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use topology::Datacenter;
 
 use super::{POLL_INTERVAL, Runner};
 use crate::{
-    application::{ApplicationError, target::FaultTarget},
+    application::{ApplicationError, probe::Probe, prober::Prober, target::FaultTarget},
     drill::{
         forecast,
         history::{ExpectationResult, OBSERVATION_FACTOR, RECOVERY_FIGURE},
@@ -82,22 +82,34 @@ impl<T: FaultTarget> Runner<'_, T> {
         let phase = "giving the application time to reconcile its records";
         self.terminal.report(&format!("{phase}: {:.0} s", rest.as_secs_f64()));
         self.run_for(phase, rest).await?;
-        self.await_probes("probing after the faults", last_change).await
+        self.await_probes("waiting until the probes work", last_change).await
     }
 
     /// Waits until each probe has worked for its calm time, or has failed for much longer than its limit.
     async fn await_probes(&mut self, phase: &str, since: Duration) -> Result<(), ApplicationError> {
+        let time_max = |probe: &Probe| probe.outage_max * OBSERVATION_FACTOR + probe.calm();
         let mut waiting = self.probers.clone();
+        let mut announced = BTreeSet::new();
         loop {
             waiting.retain(|prober| {
-                let time_max = prober.probe.outage_max * OBSERVATION_FACTOR + prober.probe.calm();
                 let is_hopeless = prober
                     .last_outage()
-                    .is_some_and(|it| it.to >= since && it.duration() > time_max);
+                    .is_some_and(|it| it.to >= since && it.duration() > time_max(&prober.probe));
                 !is_hopeless && prober.calm_since(since).is_none()
             });
             if waiting.is_empty() {
                 return Ok(());
+            }
+
+            for Prober { probe, .. } in waiting.iter().map(Arc::as_ref).filter(|it| it.is_failing())
+            {
+                if announced.insert(probe.name.clone()) {
+                    let seconds = time_max(probe).as_secs();
+                    self.terminal.report(&format!(
+                        "{phase}, or until {} has failed for {seconds} s",
+                        probe.name
+                    ));
+                }
             }
             self.pause(phase, POLL_INTERVAL).await?;
         }
@@ -125,7 +137,8 @@ impl<T: FaultTarget> Runner<'_, T> {
                 .await?;
             moved_at = Some(self.start.elapsed());
         }
-        self.await_probes("probing after the faults", moved_at.unwrap_or(self.last_change())).await
+        self.await_probes("waiting until the probes work", moved_at.unwrap_or(self.last_change()))
+            .await
     }
 
     pub(super) async fn expect(
@@ -159,6 +172,7 @@ impl<T: FaultTarget> Runner<'_, T> {
             1 => "the application has recovered after the fault".to_owned(),
             number => format!("the application has recovered after fault {number}"),
         };
+        self.terminal.report("waiting for the recovery");
         let met_at = self
             .wait_for(Condition::Recovered, what, RECOVERY_FIGURE, self.drill.script.recovery)
             .await?;

@@ -75,3 +75,9 @@ fn records_are_listed_from_the_side_that_survives() {
         assert_eq!(survivors(&format!("break = 'link'\n{sides}\ncut = true")), ["db1.dc1"]);
     }
 }
+
+#[test]
+fn both_sides_list_the_records_after_a_lossy_link() {
+    let text = format!("{}\n{DATA_PROBE}", built_in("heavy-loss"));
+    assert_eq!(adapt(&SHOP, DrillSource::BuiltIn, &text).unwrap().probes[0].list_places.len(), 2);
+}

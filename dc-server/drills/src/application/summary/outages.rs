@@ -44,7 +44,13 @@ pub(super) fn add(report: &mut DrillReport, probe: &ProbeHistory, history: &Appl
         )),
         _ => {
             report.figures.insert(format!("{name}_outage_seconds"), time.as_secs_f64());
-            Measurement::of(time <= *outage_max, format_seconds(time))
+            let was_down = probe.attempts.iter().any(|it| it.result == AttemptResult::Skipped);
+            let remark = if was_down {
+                ": not counting the time in which its container was down"
+            } else {
+                ""
+            };
+            Measurement::of(time <= *outage_max, format_seconds(time) + remark)
         }
     };
     let limit = format!("at most {}", duration::format(*outage_max));

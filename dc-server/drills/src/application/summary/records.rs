@@ -14,6 +14,9 @@ use crate::{
 /// Ranges of records in a sentence. `report.json` has all records.
 const RANGES_MAX: usize = 8;
 
+const LOST: &str = "lost records";
+const MISSING: &str = "temporarily missing records";
+
 pub(super) fn add(
     report: &mut DrillReport,
     history: &ProbeHistory,
@@ -33,14 +36,16 @@ pub(super) fn add(
         });
         let limit =
             LimitResult::new(format!("{what} of {name}"), format!("at most {max}"), measurement);
-        report.add_limits([LimitResult { headline: what == "lost records", ..limit }]);
+        // Missing records would be lost in a real disaster, so the page must not only show "0 lost".
+        let headline = what == LOST || (what == MISSING && !limit.is_met());
+        report.add_limits([LimitResult { headline, ..limit }]);
     };
     let last_error = match first_error(&history.last) {
         Some(error) => Some(Measurement::Missing(error.to_string())),
         None => (acknowledged == 0)
             .then(|| Measurement::Missing("no write was acknowledged".to_owned())),
     };
-    add_limit("lost records", data.lost_max, &audit.lost, last_error.clone());
+    add_limit(LOST, data.lost_max, &audit.lost, last_error.clone());
     // A fault that leaves all containers reachable has no list of its own.
     if !history.during.is_empty() {
         let error = first_error(&history.during).map(|error| match error {
@@ -51,12 +56,7 @@ pub(super) fn add(
                 format!("unknown: up to {acknowledged}"),
             ),
         });
-        add_limit(
-            "temporarily missing records",
-            data.missing_max,
-            &audit.missing,
-            error.or(last_error.clone()),
-        );
+        add_limit(MISSING, data.missing_max, &audit.missing, error.or(last_error.clone()));
     }
     add_limit("duplicate records", data.duplicates_max, &audit.duplicates, last_error);
 

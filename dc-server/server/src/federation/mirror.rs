@@ -75,7 +75,10 @@ pub struct Mirrors {
 /// The mirror of one datacenter.
 #[derive(Debug)]
 pub struct Mirror {
+    /// What lookups see. It only differs from `exact` after a rebuild ([`rebuilt`]).
     view: StateView,
+    /// What other servers copy.
+    exact: StateView,
     answers: QueryEngine,
     pub(crate) settings: Arc<MirrorSettings>,
     start: Instant,
@@ -83,6 +86,8 @@ pub struct Mirror {
     /// When the published state was current ([`Mirror::time_of`]), in microseconds plus one. 0:
     /// nothing is published yet.
     as_of_us: AtomicU64,
+    /// The same for keys from before a rebuild. 0: the keys are as current as the rest.
+    keys_as_of_us: AtomicU64,
     /// Whether the datacenter had a leader at that time.
     has_leader: AtomicBool,
     /// Whether the mirror may contain data that the datacenter no longer has: it was rebuilt, or
@@ -123,11 +128,13 @@ impl Mirrors {
     pub(crate) fn open(&self, dc: &Datacenter) -> Arc<Mirror> {
         let mirror = Arc::new(Mirror {
             view: StateView::default(),
+            exact: StateView::default(),
             answers: QueryEngine::for_mirror(dc.clone()),
             settings: self.settings.clone(),
             start: self.start,
             opened: Instant::now(),
             as_of_us: AtomicU64::new(0),
+            keys_as_of_us: AtomicU64::new(0),
             has_leader: AtomicBool::new(false),
             may_be_ahead: AtomicBool::new(false),
             is_connected: AtomicBool::new(false),
@@ -152,7 +159,17 @@ impl Mirrors {
 impl Mirror {
     /// Returns how long ago the published state was current; `None` if nothing is published yet.
     pub fn age(&self) -> Option<Duration> {
-        let as_of = self.as_of_us.load(Ordering::Relaxed).checked_sub(1)?;
+        self.age_since(&self.as_of_us)
+    }
+
+    /// Returns the age of the data that answers an operation.
+    fn age_of(&self, operation: &Operation) -> Option<Duration> {
+        let is_about_keys = matches!(operation, Operation::Read(_));
+        self.age_since(&self.keys_as_of_us).filter(|_| is_about_keys).or_else(|| self.age())
+    }
+
+    fn age_since(&self, as_of_us: &AtomicU64) -> Option<Duration> {
+        let as_of = as_of_us.load(Ordering::Relaxed).checked_sub(1)?;
         Some(self.time_of(Instant::now()).saturating_sub(Duration::from_micros(as_of)))
     }
 
@@ -174,7 +191,7 @@ impl Mirror {
     pub fn status(&self, operation: &Operation, lost: bool) -> Option<MirrorStatus> {
         let covers = policy::covers(operation, &self.settings.prefixes);
         let lost = lost || self.may_be_ahead.load(Ordering::Relaxed);
-        Some(MirrorStatus { age: self.age()?, covers, lost })
+        Some(MirrorStatus { age: self.age_of(operation)?, covers, lost })
     }
 
     /// Answers a stale read with what the token may read in the mirrored datacenter, or a request
@@ -192,7 +209,7 @@ impl Mirror {
         let blocking = limits.apply(request);
         let view = &self.view;
         let operation = &request.operation;
-        let age = || self.age().unwrap_or(Duration::MAX);
+        let age = || self.age_of(operation).unwrap_or(Duration::MAX);
         let answer =
             blocking::answer(view, &self.answers, operation, authorizer, blocking, seed, age)
                 .await?;
@@ -210,7 +227,8 @@ impl Mirror {
         }
 
         let age = || self.age().unwrap_or(Duration::MAX);
-        let (batch, age) = ReplicationBatch::wait_for_changes(&self.view, feed, request, age).await;
+        let (batch, age) =
+            ReplicationBatch::wait_for_changes(&self.exact, feed, request, age).await;
         let indirect = !self.is_connected.load(Ordering::Relaxed);
         let answer =
             encode_feed(&self.answers, ReplicationBatch { indirect, ..batch }, age).await?;
@@ -231,17 +249,8 @@ impl Mirror {
     }
 
     pub(crate) fn publish(&self, state: ReplicatedState, wake: WakeScope) {
-        match wake {
-            WakeScope::Affected(changes) => {
-                self.view.publish(state);
-                self.view.watches().wake(&changes);
-            }
-            WakeScope::All => {
-                self.view.publish(state);
-                self.view.watches().wake_all();
-            }
-            WakeScope::Replaced => self.view.replace(state),
-        }
+        publish_to(&self.exact, state.clone(), &wake);
+        publish_to(&self.view, state, &wake);
     }
 
     /// Records that the published state was current at `as_of` ([`Mirror::time_of`]).
@@ -249,6 +258,20 @@ impl Mirror {
         let micros = u64::try_from(as_of.as_micros()).unwrap_or(u64::MAX - 1) + 1;
         self.as_of_us.fetch_max(micros, Ordering::Relaxed);
         self.has_leader.store(has_leader, Ordering::Relaxed);
+    }
+}
+
+fn publish_to(view: &StateView, state: ReplicatedState, wake: &WakeScope) {
+    match wake {
+        WakeScope::Affected(changes) => {
+            view.publish(state);
+            view.watches().wake(changes);
+        }
+        WakeScope::All => {
+            view.publish(state);
+            view.watches().wake_all();
+        }
+        WakeScope::Replaced => view.replace(state),
     }
 }
 

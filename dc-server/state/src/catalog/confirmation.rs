@@ -63,19 +63,54 @@ impl Catalog {
             for outdated in former_name.iter().chain([key]) {
                 self.remove_node(&mut changes, outdated);
             }
-            self.put_node(&mut changes, host.node.value.clone(), index);
-            for instance in host.instances() {
-                self.put_service(&mut changes, key, instance.record.value.clone());
-            }
-            for check in host.checks() {
-                self.put_check(&mut changes, key, check.value.clone());
-            }
+            self.put_host(&mut changes, host, host.node.value.clone());
         }
         self.commit_changes(changes, touched);
+    }
+
+    /// Returns the catalog of a rebuilt datacenter, together with the nodes of the `previous` one that have not registered
+    /// again. Those nodes are unconfirmed. The result is only for lookups: no server has a catalog with its version.
+    pub fn with_missing_nodes(&self, previous: &Self) -> Self {
+        let mut completed = self.clone();
+        let mut changes = CatalogChanges::at(self.last_change().max(1));
+        for (key, host) in &previous.hosts {
+            let node = &host.node.value;
+            let is_missing = match self.hosts.get(key) {
+                Some(current) => current.awaits_first_sync(),
+                None => !self.ids.contains_key(&fold(&node.id)),
+            };
+            if is_missing {
+                completed.remove_node(&mut changes, key);
+                let unconfirmed = Some(Unconfirmed::AgentMissing);
+                completed.put_host(&mut changes, host, CatalogNode { unconfirmed, ..node.clone() });
+            }
+        }
+        completed.commit_changes(changes, &mut ChangeSet::default());
+        completed
+    }
+
+    /// Adds a node with the services and checks of a host of another catalog.
+    fn put_host(&mut self, changes: &mut CatalogChanges, host: &CatalogHost, node: CatalogNode) {
+        let key = fold(&node.name);
+        let index = changes.index;
+        self.put_node(changes, node, index);
+        for instance in host.instances() {
+            self.put_service(changes, &key, instance.record.value.clone());
+        }
+        for check in host.checks() {
+            self.put_check(changes, &key, check.value.clone());
+        }
     }
 }
 
 impl CatalogHost {
+    /// Tells whether only the leader has registered the node so far.
+    fn awaits_first_sync(&self) -> bool {
+        self.is_alive()
+            && self.node.value.tagged_addresses.is_empty()
+            && self.instances().next().is_none()
+    }
+
     /// The leader registers a new member without tagged addresses. Its agent adds them with its first sync.
     fn has_synced_agent(&self) -> bool {
         let node = &self.node.value;

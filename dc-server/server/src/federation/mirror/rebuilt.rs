@@ -1,19 +1,37 @@
-//! When a mirror switches to the new state of a rebuilt datacenter.
+//! What a mirror shows of a rebuilt datacenter.
 //!
 //! The servers of a rebuilt datacenter start empty, although most of its services still run. Agents
-//! register them again within two minutes, and an operator imports the keys. Until then, the mirror
-//! keeps the last state from before with its true age, as during the outage.
+//! register them again, and an operator imports the keys. Until then, the mirror completes the new state
+//! with the last one from before: the missing nodes as unconfirmed, and the keys with their true age.
 
 use std::time::Duration;
 
 use api::catalog::Text;
 use state::{ReplicatedState, catalog::Catalog};
 
-/// Maximum time that the previous state is kept. Agents compare their services with the catalog
-/// every minute, and every two minutes in large datacenters.
+/// Maximum time that the previous state is kept. Agents of earlier versions compare their services with
+/// the catalog every minute, and every two minutes in large datacenters.
 pub const KEEP_PREVIOUS_MAX: Duration = Duration::from_secs(120);
 
-/// Returns whether the new state of a rebuilt datacenter is usable: it has at least half of the
+/// Returns the new state, with what it still lacks of the previous one.
+pub fn complete(before: &ReplicatedState, now: &ReplicatedState) -> ReplicatedState {
+    let catalog = now.catalog().with_missing_nodes(before.catalog());
+    let kv = if lacks_keys(before, now) { before.kv() } else { now.kv() };
+    let applied = now.applied().max(kv.index());
+    ReplicatedState::from_parts(
+        applied,
+        now.clock().clone(),
+        kv.clone(),
+        catalog,
+        Default::default(),
+    )
+}
+
+pub fn lacks_keys(before: &ReplicatedState, now: &ReplicatedState) -> bool {
+    now.kv().is_empty() && !before.kv().is_empty()
+}
+
+/// Returns whether the new state of a rebuilt datacenter can stand alone: it has at least half of the
 /// instances of each service, and some keys if there were any. Not everything returns after a
 /// disaster.
 pub fn is_complete(before: &ReplicatedState, now: &ReplicatedState) -> bool {
@@ -21,13 +39,12 @@ pub fn is_complete(before: &ReplicatedState, now: &ReplicatedState) -> bool {
     let old = before.catalog();
     let new = now.catalog();
     let mut services = old.names().iter();
-    services.all(|(name, _)| 2 * count(new, name) >= count(old, name))
-        && (before.kv().is_empty() || !now.kv().is_empty())
+    services.all(|(name, _)| 2 * count(new, name) >= count(old, name)) && !lacks_keys(before, now)
 }
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::{CatalogNode, CatalogService, Registration};
+    use api::catalog::{CatalogNode, CatalogService, Registration, Unconfirmed};
     use state::{ChangeSet, LogCommand, WriteOp};
 
     use super::*;
@@ -55,6 +72,20 @@ mod tests {
             apply(&WriteOp::KvSet { key, value: Default::default(), flags: 0, cas: None });
         }
         state
+    }
+
+    #[test]
+    fn only_the_nodes_that_have_not_returned_are_unconfirmed() {
+        let shown = complete(&state(&[("web", 2), ("db", 2)], 3), &state(&[("web", 1)], 0));
+        let describe = |name: &str| {
+            let host = shown.catalog().host(&name.into()).unwrap();
+            (host.node().value.unconfirmed, host.instances().count())
+        };
+        assert_eq!(
+            [describe("node-0"), describe("node-1")],
+            [(None, 1), (Some(Unconfirmed::AgentMissing), 2)]
+        );
+        assert_eq!(shown.kv().len(), 3);
     }
 
     #[test]

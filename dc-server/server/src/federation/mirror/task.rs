@@ -14,6 +14,7 @@ use api::rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest};
 use host::blocking::in_place;
 use lan_agent::servers::rpc_client::RpcClient;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use state::ReplicatedState;
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep_until},
@@ -29,7 +30,7 @@ use wan_federation::Federation;
 use super::{
     Mirror, Mirrors,
     batch::{BatchDecodeError, ReplicationBatch},
-    rebuilt,
+    publish_to, rebuilt,
     replica::{BatchMismatch, BatchOutcome, Replica, WakeScope},
     source::MirrorSource,
 };
@@ -85,10 +86,16 @@ struct MirrorTask {
     last_update: Duration,
     /// When the complete state of the replica was last known to be current.
     replica_as_of: Duration,
-    /// Since when the replica has the state of a rebuilt datacenter, while the mirror still shows
-    /// the previous state.
-    rebuilt_since: Option<Instant>,
+    /// Set while the state of a rebuilt datacenter cannot stand alone.
+    rebuild: Option<Rebuild>,
     metrics: MirrorMetrics,
+}
+
+struct Rebuild {
+    since: Instant,
+    /// The last state from before, and when it was current ([`Mirror::as_of_us`]).
+    previous: ReplicatedState,
+    previous_as_of_us: u64,
 }
 
 /// The result of one request for changes.
@@ -174,7 +181,7 @@ impl MirrorPuller {
             lagging: false,
             last_update: Duration::ZERO,
             replica_as_of: Duration::ZERO,
-            rebuilt_since: None,
+            rebuild: None,
             metrics: MirrorMetrics::resolve(dc),
         }
     }
@@ -182,28 +189,40 @@ impl MirrorPuller {
 
 impl MirrorTask {
     async fn run(mut self) {
+        let mut status = self.client.server_status();
         loop {
-            let started = Instant::now();
-            let source =
-                self.fallback.clone().unwrap_or_else(|| MirrorSource::usual(&self.context));
-            let pulled = self.pull(&source, HEARTBEAT).await;
-            let is_connected = source == MirrorSource::Datacenter && pulled.is_ok();
-            self.mirror.is_connected.store(is_connected, Ordering::Relaxed);
-
-            let (works, mut delay) = match pulled {
-                Ok(pulled) => (pulled.is_source_working, pulled.delay),
-                Err(failure) => {
-                    self.record_failure(&failure);
-                    (false, RETRY_DELAY)
-                }
-            };
-            if self.switch_source(&source, works).await {
-                delay = delay.min(PULL_INTERVAL_MIN);
+            // A server that has just started must not wait for a lost datacenter once it knows a leader. In a
+            // rolling restart, the last server that has the mirror may be stopped next.
+            let is_empty = self.mirror.age().is_none();
+            tokio::select! {
+                biased;
+                Ok(()) = status.changed(), if is_empty => {}
+                () = self.update() => {}
             }
-
-            self.metrics.age.set(self.mirror.age().map_or(f64::NAN, |age| age.as_secs_f64()));
-            sleep_until(started + delay).await;
         }
+    }
+
+    /// Requests changes once, and waits until the next request is due. It can be cancelled at any time.
+    async fn update(&mut self) {
+        let started = Instant::now();
+        let source = self.fallback.clone().unwrap_or_else(|| MirrorSource::usual(&self.context));
+        let pulled = self.pull(&source, HEARTBEAT).await;
+        let is_connected = source == MirrorSource::Datacenter && pulled.is_ok();
+        self.mirror.is_connected.store(is_connected, Ordering::Relaxed);
+
+        let (works, mut delay) = match pulled {
+            Ok(pulled) => (pulled.is_source_working, pulled.delay),
+            Err(failure) => {
+                self.record_failure(&failure);
+                (false, RETRY_DELAY)
+            }
+        };
+        if self.switch_source(&source, works).await {
+            delay = delay.min(PULL_INTERVAL_MIN);
+        }
+
+        self.metrics.age.set(self.mirror.age().map_or(f64::NAN, |age| age.as_secs_f64()));
+        sleep_until(started + delay).await;
     }
 
     /// Tries the sources that are better than the `current` one: the usual source, or all others if
@@ -306,7 +325,7 @@ impl MirrorTask {
                 self.publish(Some(std::mem::take(wake)), direct, (*as_of, has_leader));
             }
             // The age stays that of the keys.
-            BatchOutcome::NewCatalog if self.rebuilt_since.is_none() => {
+            BatchOutcome::NewCatalog if self.rebuild.is_none() => {
                 self.mirror.publish(self.replica.state(), WakeScope::All);
             }
             BatchOutcome::NewCatalog | BatchOutcome::More | BatchOutcome::Behind => {}
@@ -316,40 +335,65 @@ impl MirrorTask {
 
     /// Publishes the replica if it has changed, and records when it was current and whether there
     /// was a leader.
-    ///
-    /// After a rebuild, the previous state stays published until the new one is complete.
     fn publish(
         &mut self,
-        mut wake: Option<WakeScope>,
+        wake: Option<WakeScope>,
         direct: bool,
         (as_of, has_leader): (Duration, bool),
     ) {
         self.replica_as_of = self.replica_as_of.max(as_of);
-        let newly_rebuilt =
-            wake == Some(WakeScope::Replaced) && direct && self.rebuilt_since.is_none();
-        if newly_rebuilt {
-            self.rebuilt_since = Some(Instant::now());
+        let is_replaced = wake == Some(WakeScope::Replaced);
+        let is_newly_replaced = is_replaced && self.rebuild.is_none();
+        if is_newly_replaced {
+            self.rebuild = Some(Rebuild {
+                since: Instant::now(),
+                previous: ReplicatedState::clone(&self.mirror.view.load()),
+                previous_as_of_us: self.mirror.as_of_us.load(Ordering::Relaxed),
+            });
         }
-        if let Some(since) = self.rebuilt_since {
-            let previous = self.mirror.view().load();
-            let is_complete = rebuilt::is_complete(&previous, &self.replica.state());
-            if !is_complete && since.elapsed() < rebuilt::KEEP_PREVIOUS_MAX {
-                self.mirror.may_be_ahead.store(true, Ordering::Relaxed);
-                if newly_rebuilt {
-                    info!(dc = %self.dc, "datacenter was rebuilt; serving its last known services until they are registered again");
-                }
-                return;
-            }
-            self.rebuilt_since = None;
-            wake = Some(WakeScope::Replaced);
+
+        match (self.rebuild.take(), wake) {
+            (None, None) => {}
+            (None, Some(wake)) => self.mirror.publish(self.replica.state(), wake),
+            (Some(rebuild), wake) => self.publish_rebuilt(rebuild, wake),
         }
-        if direct {
-            self.mirror.may_be_ahead.store(false, Ordering::Relaxed);
+        if is_newly_replaced && self.rebuild.is_some() {
+            info!(dc = %self.dc, "datacenter was rebuilt; serving its last known services until they are registered again");
         }
-        if let Some(wake) = wake {
-            self.mirror.publish(self.replica.state(), wake);
+        if direct || self.rebuild.is_some() {
+            self.mirror.may_be_ahead.store(self.rebuild.is_some(), Ordering::Relaxed);
         }
         self.mirror.confirm(as_of, has_leader);
+    }
+
+    /// Publishes the replica together with what it lacks of the previous state, or ends that if it lacks little.
+    fn publish_rebuilt(&mut self, rebuild: Rebuild, wake: Option<WakeScope>) {
+        let Mirror { view, exact, keys_as_of_us, .. } = &*self.mirror;
+        let state = self.replica.state();
+        if let Some(wake) = &wake {
+            publish_to(exact, state.clone(), wake);
+        }
+        if rebuilt::is_complete(&rebuild.previous, &state)
+            || rebuild.since.elapsed() >= rebuilt::KEEP_PREVIOUS_MAX
+        {
+            view.replace(state);
+            keys_as_of_us.store(0, Ordering::Relaxed);
+            return;
+        }
+
+        if let Some(wake) = wake {
+            let lacks_keys = rebuilt::lacks_keys(&rebuild.previous, &state);
+            keys_as_of_us
+                .store(if lacks_keys { rebuild.previous_as_of_us } else { 0 }, Ordering::Relaxed);
+            let completed = in_place(|| rebuilt::complete(&rebuild.previous, &state));
+            // A node that has returned may lack services, which the changes of the replica do not name.
+            publish_to(
+                view,
+                completed,
+                if wake == WakeScope::Replaced { &wake } else { &WakeScope::All },
+            );
+        }
+        self.rebuild = Some(rebuild);
     }
 
     fn question(&mut self, now: Instant, wait: Duration) -> RpcRequest {

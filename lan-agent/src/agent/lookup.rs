@@ -15,13 +15,14 @@
 //!
 //! "Servers" includes the fallback servers while the local ones are unreachable: only they know about
 //! later failures and drains. In the background, `cache_tasks` refreshes the cache, and `mesh_rules` keeps
-//! older rules of the service mesh out of it.
+//! older rules of the service mesh out of it. `rebuilt_servers` does the same for premature empty answers.
 
 mod cache_tasks;
 mod cached;
 mod disconnected;
 mod known_failures;
 mod mesh_rules;
+mod rebuilt_servers;
 mod server_calls;
 mod sources;
 

@@ -18,7 +18,7 @@ use tokio::{
 };
 use tracing::warn;
 
-use super::cache_tasks::SAVE_TIMEOUT;
+use super::{cache_tasks::SAVE_TIMEOUT, rebuilt_servers};
 use crate::{
     agent::Agent,
     cache::{CacheKey, CachedRead, entry::CacheEntry},
@@ -28,14 +28,15 @@ use crate::{
 const INITIAL_INDEX: u64 = 1;
 
 /// Sends the request for a key of the cache. Fails rather than return older rules of the mesh than the
-/// cached ones. Lookups of the catalog pass unchecked.
+/// cached ones. For lookups of the catalog, see [`rebuilt_servers`].
 pub(super) async fn call(
     agent: &Agent,
     key: &CacheKey,
     request: RpcRequest,
 ) -> Result<Answer, RpcError> {
     if matches!(key.lookup, CachedRead::Catalog(_)) {
-        return agent.call(request).await;
+        let answer = agent.call(request).await?;
+        return rebuilt_servers::check(agent, key, &answer).map(|()| answer);
     }
     let mut answer = agent.call(request.clone()).await?;
     let cached = agent.cache.get(key).and_then(|entry| entry.answer());

@@ -281,6 +281,21 @@ async fn cached_lookup_is_refreshed_by_one_query() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn rebuilt_servers_get_time_to_fill_their_catalog() {
+    let rig = LookupFixture::start();
+    let instances = format!("[{}]", row("n1", "web"));
+    rig.servers.answer(50, &instances);
+    rig.get(stale("web")).await;
+    rig.servers.disconnect();
+    sleep(60 * SECOND).await;
+
+    rig.servers.answer(3, "[]");
+    assert_eq!(rig.get(stale("web")).await.0, instances);
+    sleep(20 * SECOND).await;
+    assert_eq!(rig.get(stale("web")).await.0, "[]");
+}
+
+#[tokio::test(start_paused = true)]
 async fn concurrent_cached_lookups_are_one_query() {
     let rig = LookupFixture::start();
     rig.servers.behavior.send_replace(ServerBehavior::Hang);

@@ -226,12 +226,19 @@ impl CheckDriver {
         probe: Box<dyn ProbeRunner>,
     ) -> ScheduledCheck {
         let schedule = CheckSchedule::new(definition.interval, Instant::now(), &mut self.random);
+        let has_result =
+            self.local.read(|state| state.check(&definition.id).is_some_and(|it| it.has_reported));
+        let first = if has_result {
+            schedule.first_with_old_result(Instant::now(), &mut self.random)
+        } else {
+            schedule.first()
+        };
         ScheduledCheck {
             schedule,
             thresholds: ThresholdCounter::new(definition.thresholds),
             kind: if is_program(&definition.probe) { RunKind::Program } else { RunKind::Request },
             pace: RunPace::Prompt,
-            stage: RunStage::Due(self.timers.add(schedule.first(), definition.id.clone())),
+            stage: RunStage::Due(self.timers.add(first, definition.id.clone())),
             probe: Some(probe),
         }
     }

@@ -15,6 +15,9 @@ use tokio::time::Instant;
 /// Longest delay: ten years, so that sums of times do not overflow.
 pub(super) const DELAY_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
+/// Within this time, a check with an old result runs again.
+const RECHECK_SPREAD: Duration = Duration::from_secs(1);
+
 /// The times at which one check is due.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CheckSchedule {
@@ -27,6 +30,12 @@ impl CheckSchedule {
     pub(super) fn new(interval: Duration, now: Instant, random: &mut impl Rng) -> Self {
         let interval = interval.clamp(INTERVAL_MIN, DELAY_MAX);
         Self { first: now + interval.mul_f64(random.random::<f64>()), interval }
+    }
+
+    /// Returns the time of the first run for a check whose last result is from before a restart of the agent or a change. Callers
+    /// rely on that result, so it must not wait for a long interval. The later runs keep their times.
+    pub(super) fn first_with_old_result(&self, now: Instant, random: &mut impl Rng) -> Instant {
+        self.first.min(now + RECHECK_SPREAD.mul_f64(random.random::<f64>()))
     }
 
     pub(super) fn first(&self) -> Instant {

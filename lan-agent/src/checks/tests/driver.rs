@@ -227,6 +227,19 @@ async fn registering_the_same_check_again_keeps_its_schedule() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_old_result_does_not_wait_for_a_long_interval() {
+    let (fixture, script) = scripted_fixture();
+    fixture.start(check("c"));
+    sleep(INTERVAL).await;
+    assert_eq!(fixture.result("c").health, CheckStatus::Passing);
+
+    script.lock().health = Some(CheckStatus::Critical);
+    fixture.start(CheckDefinition { interval: 1000 * INTERVAL, ..check("c") });
+    sleep(Duration::from_millis(1100)).await;
+    assert_eq!(fixture.result("c").health, CheckStatus::Critical);
+}
+
+#[tokio::test(start_paused = true)]
 async fn changed_definition_replaces_the_old_one() {
     let (fixture, script) = scripted_fixture();
     let started = Instant::now();

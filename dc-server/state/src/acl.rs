@@ -184,15 +184,20 @@ impl AclTable {
         unchanged.map(builtin_record)
     }
 
+    /// Returns the accessor IDs of all tokens with a secret.
+    pub fn accessors_of<'a>(&'a self, secret: &'a Secret) -> impl Iterator<Item = &'a FoldedKey> {
+        let from = Bound::Included((secret.clone(), FoldedKey::default()));
+        let following = self.secrets.range((from, Bound::Unbounded));
+        following.take_while(move |(found, _)| found == secret).map(|(_, accessor)| accessor)
+    }
+
     /// Returns the token with a secret, even if it is expired. The empty secret belongs to the
     /// anonymous token.
     pub fn token(&self, secret: &Secret) -> Option<Arc<AclRecord>> {
         if secret.is_empty() || secret.expose() == acl_record::ANONYMOUS_SECRET {
             return self.get(AclKind::Token, api::acl::ANONYMOUS_ACCESSOR);
         }
-        let from = Bound::Included((secret.clone(), FoldedKey::default()));
-        let (found, accessor) = self.secrets.range((from, Bound::Unbounded)).next()?;
-        if found != secret { None } else { self.stored(TOKEN, accessor).cloned() }
+        self.stored(TOKEN, self.accessors_of(secret).next()?).cloned()
     }
 
     /// Returns the accessor IDs of expired tokens that can be deleted in this datacenter. Only the

@@ -105,7 +105,8 @@ fn describe_changes(changes: &GlobalChanges, tense: &str) -> String {
         }
     }
 
-    let advice = "To use the records of the snapshot in all datacenters, restore with -global-records.\n\
+    let advice = "Local tokens come from the snapshot: delete those again that were revoked since.\n\
+                  To use the records of the snapshot in all datacenters, restore with -global-records.\n\
                   Tokens that were revoked since the snapshot then become valid again.";
     match changes.outcome {
         GlobalOutcome::NotPrimary => {

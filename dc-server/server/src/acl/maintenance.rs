@@ -1,5 +1,5 @@
-//! What the leader does on its own: it creates the configured management token, and deletes expired
-//! tokens.
+//! What the leader does on its own: it creates the configured management token, and deletes its
+//! duplicates and expired tokens.
 
 use std::{sync::Arc, time::Duration};
 
@@ -93,7 +93,12 @@ impl AclMaintenance {
             ));
         }
         let expired = state.acl().expired(now_ms, is_primary).take(DELETED_MAX);
-        let keys: Vec<_> = expired.map(|id| RecordKey::new(&TOKEN.into(), id)).collect();
+        // A rebuilt primary creates the configured token before it gets the former one back. Deleting one of the
+        // two would not revoke their secret. Only the first one is ever used.
+        let duplicates =
+            state.acl().accessors_of(&self.initial_management).skip(1).filter(|_| is_primary);
+        let keys: Vec<_> =
+            expired.chain(duplicates).map(|id| RecordKey::new(&TOKEN.into(), id)).collect();
         if !keys.is_empty() {
             commands.push(WriteOp::AclDelete { keys });
         }

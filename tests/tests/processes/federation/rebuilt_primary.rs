@@ -83,3 +83,40 @@ async fn rebuilt_primary_keeps_newer_global_records_unless_the_operator_asks_for
     assert!(undone.ends_with(&format!("were undone in all datacenters:{changes}")), "{undone}");
     wait_for(&cluster, "old", "new").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rebuilt_primary_has_its_configured_token_once() {
+    const SECRET: &str = "0b7a6f52-3c1d-4e8a-9f60-5d2c7e1b4a93";
+    let mut cluster =
+        Cluster::plan(&["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 }));
+    for agent in &mut cluster.agents {
+        let tokens =
+            json!({ "initial_management": SECRET, "default": SECRET, "replication": SECRET });
+        agent.configure(
+            json!({ "primary_datacenter": "dc1", "acl": { "enabled": true, "tokens": tokens } }),
+        );
+    }
+    cluster.launch().await;
+    let wait_for_tokens = async |cluster: &Cluster, agent: usize| {
+        until(timeouts::RECOVERY, "each token exists once", async || {
+            let tokens = cluster.agents[agent].client().get("/v1/acl/tokens?stale").await;
+            let tokens = tokens.map_err(|error| format!("{error:#}"))?.text();
+            let counts =
+                ["Initial Management Token", "later token"].map(|it| tokens.matches(it).count());
+            if counts == [1, 1] { Ok(()) } else { Err(tokens) }
+        })
+        .await;
+    };
+    let token = json!({ "Description": "later token" }).to_string();
+    cluster.agents[0].client().put("/v1/acl/token", token).await.unwrap().ok().unwrap();
+    wait_for_tokens(&cluster, 1).await;
+
+    // The new cluster creates the token again before it can reach dc2.
+    cluster.agents.iter_mut().for_each(AgentProcess::kill);
+    std::fs::remove_dir_all(cluster.agents[0].data_dir()).unwrap();
+    cluster.run(0).await;
+    cluster.leader("dc1", None).await;
+    cluster.run(1).await;
+    wait_for_tokens(&cluster, 0).await;
+    wait_for_tokens(&cluster, 1).await;
+}

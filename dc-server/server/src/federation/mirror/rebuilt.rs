@@ -18,13 +18,7 @@ pub fn complete(before: &ReplicatedState, now: &ReplicatedState) -> ReplicatedSt
     let catalog = now.catalog().with_missing_nodes(before.catalog());
     let kv = if lacks_keys(before, now) { before.kv() } else { now.kv() };
     let applied = now.applied().max(kv.index());
-    ReplicatedState::from_parts(
-        applied,
-        now.clock().clone(),
-        kv.clone(),
-        catalog,
-        Default::default(),
-    )
+    ReplicatedState::from_parts(applied, now.clock(), kv.clone(), catalog, Default::default())
 }
 
 pub fn lacks_keys(before: &ReplicatedState, now: &ReplicatedState) -> bool {

@@ -202,13 +202,7 @@ async fn observe(lines: &[&str]) -> (Map<String, Value>, BTreeSet<String>) {
     }
     cluster.launch().await;
     let client = cluster.agents[0].client();
-    until(timeouts::CHANGE, "a mirror of dc2", async || {
-        match client.get("/v1/catalog/nodes?dc=dc2&stale").await {
-            Ok(answer) if answer.status == 200 => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
-    .await;
+    cluster.wait_for_mirrors().await;
     until(timeouts::CHANGE, "the clusters know their IDs", async || {
         let members = client.get("/v1/agent/members?wan").await.unwrap().text();
         match members.matches("\"cluster\"").count() {

@@ -11,6 +11,7 @@ use api::{
     rpc::{Answer, AnswerOutcome, RpcError},
 };
 
+use super::cached::{self, CachedAnswer};
 use crate::{
     agent::Agent,
     cache::{CacheKey, CachedRead},
@@ -22,7 +23,7 @@ const REFILL_TIME: Duration = Duration::from_secs(15);
 /// An empty list in MessagePack.
 const EMPTY_RECORDS: [u8; 1] = [0x90];
 
-/// Fails for an empty answer of servers that have just returned with an older state than the cached answer.
+/// Fails for an empty answer of servers that have just returned with an older state than the answer from before the outage.
 pub(super) fn check(agent: &Agent, key: &CacheKey, answer: &Answer) -> Result<(), RpcError> {
     let CachedRead::Catalog(lookup) = &key.lookup else { return Ok(()) };
     let finds_instances =
@@ -31,13 +32,15 @@ pub(super) fn check(agent: &Agent, key: &CacheKey, answer: &Answer) -> Result<()
         return Ok(());
     }
 
-    let has_just_returned = agent.rpc_client.current_status().since.elapsed() < REFILL_TIME;
-    let cached = agent.cache.get(key).and_then(|entry| entry.answer());
-    // Servers that apply a failover policy have also looked in other datacenters, so their empty answer is true.
-    let is_older = |cached: &Answer| {
-        answer.meta.index < cached.meta.index && answer.meta.served.is_empty() && !is_empty(cached)
+    let connected_for = agent.rpc_client.current_status().since.elapsed();
+    let cached = agent.cache.get(key).and_then(|entry| cached::peek(agent, &entry));
+    let is_newer = |cached: CachedAnswer| {
+        let is_from_before = cached.freshness.age > connected_for;
+        is_from_before && cached.answer.meta.index > answer.meta.index && !is_empty(&cached.answer)
     };
-    if has_just_returned && cached.is_some_and(|cached| is_older(&cached)) {
+    // Servers that apply a failover policy have also looked in other datacenters, so their empty answer is true.
+    if connected_for < REFILL_TIME && answer.meta.served.is_empty() && cached.is_some_and(is_newer)
+    {
         let reason =
             "its servers have lost their catalog, and the agents are registering again".to_owned();
         return Err(RpcError::NoServer { dc: agent.config.me.dc.clone(), reason });

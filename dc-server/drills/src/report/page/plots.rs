@@ -49,7 +49,8 @@ pub(super) fn section(report: &DrillReport) -> Markup {
     let plots = Plots { report, axis, buckets, datacenters };
     html! {
         @if !plots.datacenters.is_empty() || !report.verdicts.is_empty() || !report.lanes.is_empty() {
-            section.plots aria-label="Measurements" {
+            section.plots {
+                h2 { "Measurements" }
                 p.note {
                     "All plots show seconds since the first fault. "
                     span.key { i.swatch.shade {} "active fault" }
@@ -94,7 +95,7 @@ impl Plots<'_> {
                 div.lanes {
                     (self.axis.backdrop(&[]))
                     @for (what, spans) in &rows {
-                        h4 { (what) }
+                        h3 { (what) }
                         div.lane.thin {
                             span.name {}
                             div.plot.bars role="img" aria-label=(fault_description(what, spans)) {

@@ -13,7 +13,7 @@ pub(super) fn section(report: &DrillReport, axis: &Axis) -> Markup {
         div.lanes {
             (axis.backdrop(&report.faults))
             @for lane in &report.lanes {
-                @if last.replace(&lane.title) != Some(&lane.title) { h4.above { span { (lane.title) } } }
+                @if last.replace(&lane.title) != Some(&lane.title) { h3.above { span { (lane.title) } } }
                 div.lane.slim {
                     span.name { (lane.name) }
                     div.plot.bars role="img" aria-label=(Vec::from_iter(lane.spans.iter().map(describe)).join(", ")) {

@@ -29,7 +29,7 @@ pub(super) enum ObservedEffect {
 pub(super) struct PacketCounts {
     pub(super) dropped: u64,
     pub(super) delayed: u64,
-    /// Those of both kinds that were not UDP, and so did not belong to the agents.
+    /// Dropped or delayed packets that were not UDP. Agents only send UDP packets.
     pub(super) not_udp: u64,
 }
 

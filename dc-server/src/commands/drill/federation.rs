@@ -36,7 +36,7 @@ pub(super) async fn run_drill(
     let mut config = plan_runner::run_config(args, plan.clone(), context.executable.clone());
     config.seed = context.seed as u32;
     config.relayed = relayed(&script, &plan);
-    // Files of an earlier drill would be mistaken for those of this one.
+    // The drill must not read files that an earlier drill has left.
     config.dir = config.dir.map(|dir| dir.join(name));
     if let Some(dir) = config.dir.as_ref().filter(|dir| dir.exists()) {
         bail!("{} exists from an earlier drill: remove it, or use another -dir", dir.display());

@@ -100,7 +100,7 @@ impl ComposeTarget {
         Ok(action.silences().map(|index| self.members[index].label()).collect())
     }
 
-    /// Runs a command of Docker on those of the members that are alive.
+    /// Runs a Docker command on the selected containers, except stopped ones.
     async fn silence(&mut self, command: &str, selected: &BTreeSet<usize>) -> Result<(), String> {
         let alive =
             selected.iter().map(|index| &self.members[*index]).filter(|it| it.container.is_alive());

@@ -38,7 +38,7 @@ enum Condition {
     Completed,
 }
 
-/// Starts those of the containers that still exist and are stopped. Returns how long Docker and Compose took for that,
+/// Starts the given containers if they still exist and are stopped. Returns how long Docker and Compose took for that,
 /// without the time spent waiting for dependencies.
 pub(super) async fn start(
     project: &str,

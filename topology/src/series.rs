@@ -15,11 +15,18 @@
 //! `RequestMetrics::resolve()` registers them. A metric without labels is a handle, so that recording
 //! is a single atomic operation; [`Series::with`] returns the handle for certain labels. A metric
 //! with a former name is exported under both names, because dashboards depend on them.
+//!
+//! A series whose labels name something that can end, such as a service, has to end with it
+//! ([`Series::remove`]), because the number of series is limited.
 
 use std::{iter::zip, marker::PhantomData, sync::Arc};
 
 pub use metrics::{Counter, Gauge, Histogram};
 use metrics::{CounterFn, GaugeFn, HistogramFn, Label};
+
+/// The `metrics` crate cannot remove a series. So a registration with this target in its metadata tells
+/// the recorder to remove the series instead.
+pub const REMOVAL_TARGET: &str = "causeway::series::removal";
 
 /// A metric with labels.
 pub struct Series<T, const LABELS: usize> {
@@ -45,13 +52,23 @@ impl<T: SeriesKind, const LABELS: usize> Series<T, LABELS> {
 
     /// Returns the handle for these values of the labels.
     pub fn with(&self, values: [&str; LABELS]) -> T {
-        let register = |name| {
-            let labels = zip(self.labels, values);
-            let labels = labels.map(|(label, value)| Label::new(label, value.to_owned()));
-            T::register(name, labels.collect())
-        };
+        let register = |name| T::register(name, self.labels_with(values));
         let former = self.former_names.iter().map(|name| register(name));
         former.fold(register(self.name), T::joined)
+    }
+
+    /// Ends the series with these values of the labels, if it exists. Its handles have no effect
+    /// afterwards, and [`Self::with`] starts a new series at 0.
+    ///
+    /// statsd keeps the last value of a gauge, so set a gauge to its final value first.
+    pub fn remove(&self, values: [&str; LABELS]) {
+        for name in [self.name].iter().chain(self.former_names) {
+            T::remove(name, self.labels_with(values));
+        }
+    }
+
+    fn labels_with(&self, values: [&str; LABELS]) -> Vec<Label> {
+        zip(self.labels, values).map(|(label, value)| Label::new(label, value.to_owned())).collect()
     }
 }
 
@@ -59,6 +76,7 @@ impl<T: SeriesKind, const LABELS: usize> Series<T, LABELS> {
 pub trait SeriesKind {
     fn describe(name: &'static str, help: &'static str);
     fn register(name: &'static str, labels: Vec<Label>) -> Self;
+    fn remove(name: &'static str, labels: Vec<Label>);
     /// Returns a handle that records in both series.
     fn joined(self, other: Self) -> Self;
 }
@@ -72,6 +90,10 @@ macro_rules! series_kind {
 
             fn register(name: &'static str, labels: Vec<Label>) -> Self {
                 metrics::$register!(name, labels)
+            }
+
+            fn remove(name: &'static str, labels: Vec<Label>) {
+                let _handle = metrics::$register!(target: REMOVAL_TARGET, name, labels);
             }
 
             fn joined(self, other: Self) -> Self {

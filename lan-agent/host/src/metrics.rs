@@ -3,6 +3,9 @@
 //!
 //! [`MetricsRegistry`] is a recorder for the `metrics` crate, based on atomics. `main` installs it.
 //! Processes without it, such as simulations, record nothing.
+//!
+//! A series exists until its owner removes it ([`topology::series::Series::remove`]). Each metric has
+//! its own limit of series, so a metric with too many cannot hide another one.
 
 pub mod prefix_filter;
 pub mod statsd;
@@ -17,11 +20,24 @@ use std::{
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use parking_lot::Mutex;
+use topology::series::REMOVAL_TARGET;
 
 use histogram::HistogramSeries;
 
-/// Maximum number of series. A safeguard against labels with unbounded values.
+/// Maximum number of series of one metric. A safeguard against labels with unbounded values.
 const SERIES_MAX: usize = 10_000;
+
+topology::series! {
+    struct TableMetrics {
+        /// Times that a full table or queue dropped or displaced entries, by table.
+        overflows: Counter by table = "causeway.table.overflows",
+    }
+}
+
+/// Counts that a full table or queue has dropped or displaced entries.
+pub fn count_overflow(table: &'static str) {
+    TableMetrics::resolve().overflows.with([table]).increment(1);
+}
 
 #[derive(Clone, Default)]
 pub struct MetricsRegistry {
@@ -31,10 +47,17 @@ pub struct MetricsRegistry {
 #[derive(Default)]
 struct MetricsTables {
     help: BTreeMap<String, String>,
-    counters: BTreeMap<SeriesKey, Arc<AtomicU64>>,
+    counters: SeriesTable<AtomicU64>,
     /// The bits of floating-point numbers.
-    gauges: BTreeMap<SeriesKey, Arc<AtomicU64>>,
-    histograms: BTreeMap<SeriesKey, Arc<HistogramSeries>>,
+    gauges: SeriesTable<AtomicU64>,
+    histograms: SeriesTable<HistogramSeries>,
+}
+
+/// The series of all metrics of one kind.
+struct SeriesTable<T> {
+    series: BTreeMap<SeriesKey, Arc<T>>,
+    /// The number of series of each metric.
+    counts: BTreeMap<String, usize>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,18 +88,61 @@ impl MetricsRegistry {
     fn describe(&self, key: &KeyName, help: &SharedString) {
         self.tables.lock().help.insert(key.as_str().to_owned(), help.to_string());
     }
+
+    /// Returns an existing or new series; `None` if its metric has too many, or if `metadata` asks for
+    /// its removal.
+    fn resolve<T: Default>(
+        &self,
+        key: &Key,
+        metadata: &Metadata<'_>,
+        table: impl FnOnce(&mut MetricsTables) -> &mut SeriesTable<T>,
+    ) -> Option<Arc<T>> {
+        let key = SeriesKey {
+            name: key.name().to_owned(),
+            labels: key.labels().map(|l| (l.key().to_owned(), l.value().to_owned())).collect(),
+        };
+        let mut tables = self.tables.lock();
+        if metadata.target() == REMOVAL_TARGET {
+            table(&mut tables).remove(&key);
+            return None;
+        }
+        let series = table(&mut tables).get_or_insert(key);
+
+        // Counting takes the same lock.
+        drop(tables);
+        if series.is_none() {
+            count_overflow("metric_series");
+        }
+        series
+    }
 }
 
-/// Returns an existing or new series; `None` if there are too many.
-fn resolve<T: Default>(table: &mut BTreeMap<SeriesKey, Arc<T>>, key: &Key) -> Option<Arc<T>> {
-    let name = SeriesKey {
-        name: key.name().to_owned(),
-        labels: key.labels().map(|l| (l.key().to_owned(), l.value().to_owned())).collect(),
-    };
-    if table.len() >= SERIES_MAX && !table.contains_key(&name) {
-        return None;
+impl<T: Default> SeriesTable<T> {
+    fn get_or_insert(&mut self, key: SeriesKey) -> Option<Arc<T>> {
+        if let Some(series) = self.series.get(&key) {
+            return Some(series.clone());
+        }
+        let count = self.counts.entry(key.name.clone()).or_default();
+        if *count >= SERIES_MAX {
+            return None;
+        }
+        *count += 1;
+        Some(self.series.entry(key).or_default().clone())
     }
-    Some(table.entry(name).or_default().clone())
+
+    fn remove(&mut self, key: &SeriesKey) {
+        if self.series.remove(key).is_some()
+            && let Some(count) = self.counts.get_mut(&key.name)
+        {
+            *count -= 1;
+        }
+    }
+}
+
+impl<T> Default for SeriesTable<T> {
+    fn default() -> Self {
+        Self { series: BTreeMap::new(), counts: BTreeMap::new() }
+    }
 }
 
 impl Recorder for MetricsRegistry {
@@ -92,23 +158,31 @@ impl Recorder for MetricsRegistry {
         self.describe(&key, &help);
     }
 
-    fn register_counter(&self, key: &Key, _metadata: &Metadata<'_>) -> Counter {
-        resolve(&mut self.tables.lock().counters, key).map_or_else(Counter::noop, Counter::from_arc)
+    fn register_counter(&self, key: &Key, metadata: &Metadata<'_>) -> Counter {
+        let series = self.resolve(key, metadata, |tables| &mut tables.counters);
+        series.map_or_else(Counter::noop, Counter::from_arc)
     }
 
-    fn register_gauge(&self, key: &Key, _metadata: &Metadata<'_>) -> Gauge {
-        resolve(&mut self.tables.lock().gauges, key).map_or_else(Gauge::noop, Gauge::from_arc)
+    fn register_gauge(&self, key: &Key, metadata: &Metadata<'_>) -> Gauge {
+        let series = self.resolve(key, metadata, |tables| &mut tables.gauges);
+        series.map_or_else(Gauge::noop, Gauge::from_arc)
     }
 
-    fn register_histogram(&self, key: &Key, _metadata: &Metadata<'_>) -> Histogram {
-        resolve(&mut self.tables.lock().histograms, key)
-            .map_or_else(Histogram::noop, Histogram::from_arc)
+    fn register_histogram(&self, key: &Key, metadata: &Metadata<'_>) -> Histogram {
+        let series = self.resolve(key, metadata, |tables| &mut tables.histograms);
+        series.map_or_else(Histogram::noop, Histogram::from_arc)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use topology::series::Series;
+
     use super::*;
+
+    pub(super) fn gauge_by_service(name: &'static str) -> Series<Gauge, 1> {
+        Series::new(name, &[], ["service"], "")
+    }
 
     fn filled() -> MetricsRegistry {
         let registry = MetricsRegistry::default();
@@ -133,6 +207,38 @@ mod tests {
         assert!(text.contains("causeway_http_seconds_bucket{le=\"0.0001\"} 1\n"), "{text}");
         assert!(text.contains("causeway_http_seconds_bucket{le=\"+Inf\"} 3\n"), "{text}");
         assert!(text.contains("causeway_http_seconds_count 3\n"), "{text}");
+    }
+
+    #[test]
+    fn removed_series_leave_room_for_new_ones() {
+        let registry = MetricsRegistry::default();
+        metrics::with_local_recorder(&registry, || {
+            let checks = gauge_by_service("checks");
+            for number in 0..2 * SERIES_MAX {
+                let service = format!("job-{number}");
+                checks.with([&service]).set(1.0);
+                checks.remove([&service]);
+            }
+            checks.remove(["unknown"]);
+            checks.with(["web"]).set(1.0);
+        });
+        let text = registry.prometheus();
+        assert!(text.ends_with("# TYPE checks gauge\nchecks{service=\"web\"} 1\n"), "{text}");
+    }
+
+    #[test]
+    fn full_metric_is_counted_and_hides_no_other_metric() {
+        let registry = MetricsRegistry::default();
+        metrics::with_local_recorder(&registry, || {
+            let junk = gauge_by_service("junk");
+            for number in 0..2 * SERIES_MAX {
+                junk.with([&number.to_string()]).set(1.0);
+            }
+            gauge_by_service("checks").with(["web"]).set(1.0);
+        });
+        let text = registry.prometheus();
+        assert!(text.contains("checks{service=\"web\"} 1\n"));
+        assert!(text.contains(&format!("overflows{{table=\"metric_series\"}} {SERIES_MAX}\n")));
     }
 
     #[test]

@@ -8,17 +8,17 @@ use time::{OffsetDateTime, macros::format_description};
 use super::{MetricsTables, SeriesKey, histogram::BOUNDS};
 
 pub(super) fn json(tables: &MetricsTables, now_ms: u64) -> Value {
-    let gauges = tables.gauges.iter().map(|(name, number)| {
+    let gauges = tables.gauges.series.iter().map(|(name, number)| {
         json!({ "Name": name.name, "Value": f64::from_bits(number.load(Relaxed)), "Labels": labels(name) })
     });
-    let counters = tables.counters.iter().map(|(name, number)| {
+    let counters = tables.counters.series.iter().map(|(name, number)| {
         let count = number.load(Relaxed);
         json!({
             "Name": name.name, "Count": count, "Rate": 0.0, "Sum": count,
             "Min": 1, "Max": 1, "Mean": 1, "Stddev": 0, "Labels": labels(name),
         })
     });
-    let samples = tables.histograms.iter().map(|(name, histogram)| {
+    let samples = tables.histograms.series.iter().map(|(name, histogram)| {
         let snapshot = histogram.read();
         json!({
             "Name": name.name, "Count": snapshot.count(), "Rate": 0.0, "Sum": snapshot.sum,
@@ -38,15 +38,15 @@ pub(super) fn json(tables: &MetricsTables, now_ms: u64) -> Value {
 pub(super) fn prometheus(tables: &MetricsTables) -> String {
     let mut out = String::new();
     let mut last = "";
-    for (name, number) in &tables.counters {
+    for (name, number) in &tables.counters.series {
         head(&mut out, tables, name, &mut last, "counter");
         sample(&mut out, name, "", None, &number.load(Relaxed).to_string());
     }
-    for (name, number) in &tables.gauges {
+    for (name, number) in &tables.gauges.series {
         head(&mut out, tables, name, &mut last, "gauge");
         sample(&mut out, name, "", None, &f64::from_bits(number.load(Relaxed)).to_string());
     }
-    for (name, histogram) in &tables.histograms {
+    for (name, histogram) in &tables.histograms.series {
         head(&mut out, tables, name, &mut last, "histogram");
         let snapshot = histogram.read();
         for (bound, count) in BOUNDS.iter().zip(snapshot.cumulative) {

@@ -17,7 +17,10 @@ use std::{
     array,
     collections::BTreeMap,
     fmt::{Display, Write},
-    sync::atomic::Ordering::Relaxed,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use super::{
@@ -60,27 +63,42 @@ pub struct StatsdFormat {
 pub struct StatsdReporter {
     format: StatsdFormat,
     counters: BTreeMap<SeriesKey, u64>,
+    /// The gauges of the last report. statsd keeps the last value that it has received, so a removed
+    /// gauge is reported once more, with its final value.
+    gauges: BTreeMap<SeriesKey, Arc<AtomicU64>>,
     histograms: BTreeMap<SeriesKey, [u64; BOUNDS.len() + 1]>,
 }
 
 impl StatsdReporter {
     pub fn new(format: StatsdFormat) -> Self {
-        Self { format, counters: BTreeMap::new(), histograms: BTreeMap::new() }
+        Self {
+            format,
+            counters: BTreeMap::new(),
+            gauges: BTreeMap::new(),
+            histograms: BTreeMap::new(),
+        }
     }
 
     /// Returns the lines of the next report.
     pub fn next_report(&mut self, registry: &MetricsRegistry) -> Vec<String> {
         let tables = registry.tables.lock();
+        self.counters.retain(|series, _| tables.counters.series.contains_key(series));
+        self.histograms.retain(|series, _| tables.histograms.series.contains_key(series));
+        let mut gauges = std::mem::replace(&mut self.gauges, tables.gauges.series.clone());
+        gauges.extend(self.gauges.clone());
+
         let mut lines = Vec::new();
-        for (series, number) in &tables.counters {
+        for (series, number) in &tables.counters.series {
             let Some(head) = self.format.head(series, None) else { continue };
             let count = number.load(Relaxed);
             let before = self.counters.insert(series.clone(), count).unwrap_or_default();
-            if count > before {
-                lines.push(self.format.line(&head, count - before, "c", series));
+            // A lower count belongs to a new series with the labels of a removed one.
+            let increase = count.checked_sub(before).unwrap_or(count);
+            if increase > 0 {
+                lines.push(self.format.line(&head, increase, "c", series));
             }
         }
-        for (series, number) in &tables.gauges {
+        for (series, number) in &gauges {
             let Some(head) = self.format.head(series, self.format.node.as_deref()) else {
                 continue;
             };
@@ -94,7 +112,7 @@ impl StatsdReporter {
                 lines.push(line + &self.format.line(&head, value, "g", series));
             }
         }
-        for (series, histogram) in &tables.histograms {
+        for (series, histogram) in &tables.histograms.series {
             let Some(head) = self.format.head(series, None) else { continue };
             let head = milliseconds_name(&head);
             let now = histogram.read();
@@ -247,6 +265,21 @@ mod tests {
                 "consul.web_1.wan.health.dc2:1.5|g\n",
             ]
         );
+    }
+
+    #[test]
+    fn removed_gauge_is_reported_once_with_its_final_value() {
+        let registry = MetricsRegistry::default();
+        let mut reporter = StatsdReporter::new(format(StatsdDialect::Plain));
+        metrics::with_local_recorder(&registry, || {
+            let checks = crate::metrics::tests::gauge_by_service("checks");
+            checks.with(["db"]).set(1.0);
+            assert_eq!(next(&mut reporter, &registry), ["consul.web_1.checks.db:1|g\n"]);
+            checks.with(["db"]).set(0.0);
+            checks.remove(["db"]);
+        });
+        assert_eq!(next(&mut reporter, &registry), ["consul.web_1.checks.db:0|g\n"]);
+        assert!(next(&mut reporter, &registry).is_empty());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
 use tokio::time::Instant;
+use topology::overflow::count_overflow;
 
 /// Interval after which the same warning about the same address is logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -20,7 +21,11 @@ impl WarningLimiter {
     pub fn should_log(&mut self, now: Instant, about: IpAddr, reason: &str) -> bool {
         self.0.retain(|_, at| now.duration_since(*at) < REPEAT_INTERVAL);
         let key = (about, reason.to_owned());
-        if self.0.contains_key(&key) || self.0.len() >= REMEMBERED_MAX {
+        if self.0.contains_key(&key) {
+            return false;
+        }
+        if self.0.len() >= REMEMBERED_MAX {
+            count_overflow("peer_warnings");
             return false;
         }
         self.0.insert(key, now);

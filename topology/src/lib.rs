@@ -21,6 +21,7 @@ pub mod member;
 pub mod msgpack;
 pub mod name;
 mod named_enum;
+pub mod overflow;
 pub mod plan;
 pub mod primary;
 pub mod site;

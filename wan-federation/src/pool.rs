@@ -33,6 +33,7 @@ use topology::{
     gossip::{
         Actions, DatacenterRemoval, Driver, GossipEngine, GossipEvent, GossipInput, PoolScope,
     },
+    overflow::count_overflow,
 };
 use tracing::{debug, warn};
 
@@ -199,6 +200,7 @@ impl WanPool {
             }
         }
         if self.exclusions.len() >= EXCLUSIONS_MAX {
+            count_overflow("wan_exclusions");
             self.exclusions.clear();
         }
         warn!(%by, why, "another server rejects this one from the WAN pool");
@@ -259,6 +261,8 @@ impl WanPool {
     pub(crate) fn spawn(&mut self, task: impl Future<Output = Option<Message>> + Send + 'static) {
         if self.calls.len() < CALLS_MAX {
             self.calls.spawn(task.boxed());
+        } else {
+            count_overflow("wan_pool_calls");
         }
     }
 

@@ -11,9 +11,8 @@
 //! ```
 //!
 //! The server checks that the certificate matches the node and that no other live node has its name
-//! or node ID. It checks only the sender's record, and nothing if it can't recognise a sender. It then
-//! informs the other servers, and gossip spreads the new member. The joining side is in
-//! [`super::joining`]. Large pools send less than full states ([`super::comparison`]).
+//! or node ID. It then informs the other servers, and gossip spreads the new member. The joining side
+//! is in [`super::joining`]. Large pools send less than full states ([`super::comparison`]).
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -30,10 +29,11 @@ use super::{
 use crate::{
     member::{MemberProfile, NodeRole, PoolMember, segment_label},
     name::NodeName,
+    overflow::count_overflow,
 };
 
-/// Maximum number of remembered rejections. Further nodes are rejected without a log message, and
-/// without a record of how long they have been rejected.
+/// Maximum number of remembered rejections. A further one displaces the oldest, and those of clients
+/// first, because only the rejection of a server can reveal an outdated copy.
 const REJECTIONS_MAX: usize = 256;
 
 /// How long a rejection is remembered at least after the node's last attempt; much longer than the
@@ -42,7 +42,7 @@ const REJECTION_TTL: Duration = Duration::from_secs(600);
 
 /// How long a node must have been rejected to count as a copy of a failed server with its node ID.
 /// A server that restarts with another address conflicts with its old record until that has failed,
-/// which takes about 10 s in a small pool.
+/// which takes about 10 s in a small pool. A large pool adds its longest suspicion.
 const COPY_MIN_DURATION: Duration = Duration::from_secs(30);
 
 /// Identity in the certificate of a peer on the server link.
@@ -65,7 +65,7 @@ pub enum JoinRejection {
     )]
     IdTaken { node: NodeName, holder: SocketAddr },
     #[error(
-        "a node with the same name and node ID is alive at {holder}: if this machine was cloned, give it a node_name of its own, delete the file node-id in its data_dir and restart the agent"
+        "a node with the same name and node ID is alive at {holder}: if this node has moved from that address, wait, because it joins as soon as the old address has failed. Only if this machine was cloned, give it a node_name of its own, delete the file node-id in its data_dir and restart the agent"
     )]
     Cloned { holder: SocketAddr },
     /// The server with this node ID has failed, but this node is a copy that ran at the same time.
@@ -130,6 +130,7 @@ pub(super) struct RejectedNodes(BTreeMap<SocketAddr, RejectedNode>);
 struct RejectedNode {
     /// Boot number of the rejected node.
     boot: u64,
+    is_server: bool,
     reason: JoinRejection,
     /// Time of the first rejected attempt of this process.
     since: Duration,
@@ -138,8 +139,8 @@ struct RejectedNode {
 }
 
 impl RejectedNodes {
-    /// Adds a rejection. Returns whether to log it: only if the process or the reason is new, and
-    /// there is room to remember it.
+    /// Adds a rejection. Returns whether to log it: only if the process or the reason is new. A
+    /// client that displaces another node is not logged, so that many clients cannot flood the log.
     fn add(&mut self, node: &MemberRecord, reason: &JoinRejection, now: Duration) -> bool {
         let addr = node.profile.addr;
         let boot = node.stamp.boot;
@@ -150,21 +151,27 @@ impl RejectedNodes {
             known.reason = reason.clone();
             return is_new;
         }
-        self.0.retain(|_, known| now.saturating_sub(known.last) < REJECTION_TTL);
-        if self.0.len() >= REJECTIONS_MAX {
-            return false;
+        self.0.retain(|at, known| *at != addr && now.saturating_sub(known.last) < REJECTION_TTL);
+        let is_full = self.0.len() >= REJECTIONS_MAX;
+        if is_full
+            && let Some((&oldest, _)) =
+                self.0.iter().min_by_key(|(_, known)| (known.is_server, known.last))
+        {
+            self.0.remove(&oldest);
+            count_overflow("rejected_nodes");
         }
-        let rejection = RejectedNode { boot, reason: reason.clone(), since: now, last: now };
-        self.0.insert(addr, rejection);
-        true
+
+        let is_server = node.profile.role == NodeRole::Server;
+        let reason = reason.clone();
+        self.0.insert(addr, RejectedNode { boot, is_server, reason, since: now, last: now });
+        is_server || !is_full
     }
 
-    /// Tells whether a node has been rejected for so long that it can't be a server that changed
-    /// its address.
-    fn is_copy(&self, node: &MemberRecord) -> bool {
+    /// Returns the time between the first and the latest rejection of a node's process.
+    fn duration(&self, node: &MemberRecord) -> Duration {
         let known = self.0.get(&node.profile.addr);
         let known = known.filter(|known| is_same_process(known.boot, node.stamp.boot));
-        known.is_some_and(|known| known.last.saturating_sub(known.since) >= COPY_MIN_DURATION)
+        known.map_or(Duration::ZERO, |known| known.last.saturating_sub(known.since))
     }
 }
 
@@ -174,12 +181,11 @@ impl GossipEngine {
     /// for more than 64 members, or a rejection. `members` lists the members of all LAN segments;
     /// it can be empty if this server has only one segment.
     ///
-    /// A state without a recognisable sender (`sender_of`) is merged without `check_admission`. A
-    /// malformed state is counted and answered with the full state. In both cases, the call neither
-    /// rejects the node nor fails.
+    /// If the sender cannot be recognised (`sender_of`), only those records are merged that would be
+    /// admitted as the sender's. A malformed state is counted and answered with the full state.
     ///
-    /// Otherwise fails if another server has rejected this server, or if this server is alone and the
-    /// node is a server with the same name or node ID that started first.
+    /// Fails if another server has rejected this server, or if this server is alone and the node is a
+    /// server with the same name or node ID that started first.
     ///
     /// [`GossipInput::Sync`]: super::GossipInput::Sync
     pub fn admit(
@@ -206,6 +212,15 @@ impl GossipEngine {
             }
             return Ok(answer);
         }
+        if node.is_none() {
+            read.removals.clear();
+            for entry in std::mem::take(&mut read.entries) {
+                if self.check_admission(&entry.record, peer, members)?.is_none() {
+                    read.entries.push(entry);
+                }
+            }
+        }
+
         let new = node.as_ref().filter(|node| !self.member_list.is_member(node.identity()));
         let summary = read.summary.take();
         self.merge_state(read, peer.role, out);
@@ -228,8 +243,7 @@ impl GossipEngine {
 
     /// Finds the record of the node that sent a full state. Earlier versions don't mark that
     /// record, so the fallback is the record with the name in the certificate, or else the only
-    /// record of a non-member with the certificate's role. `None` if that fails, too; `admit` then
-    /// merges the state without `check_admission`.
+    /// record of a non-member with the certificate's role. `None` if that fails, too.
     fn sender_of<'a>(
         &self,
         entries: &'a [StateEntry],
@@ -280,8 +294,7 @@ impl GossipEngine {
         }
         let Some(holder) = self.member_list.duplicate_of(node) else {
             let failed = self.member_list.failed_server(profile.id);
-            let copy = failed
-                .filter(|server| server.addr != profile.addr && self.rejections.is_copy(node));
+            let copy = failed.filter(|server| server.addr != profile.addr && self.is_copy(node));
             return Ok(copy.map(|server| JoinRejection::OutdatedCopy { node: server.name.clone() }));
         };
         let me = self.member_list.me();
@@ -297,6 +310,13 @@ impl GossipEngine {
             return Err(NotJoined);
         }
         Ok(Some(holder.conflict(node)))
+    }
+
+    /// Tells whether a node has been rejected for so long that it can't be a server that changed
+    /// its address.
+    fn is_copy(&self, node: &MemberRecord) -> bool {
+        let suspicion = if self.is_large() { self.suspicion_timeout_max() } else { Duration::ZERO };
+        self.rejections.duration(node) >= COPY_MIN_DURATION + suspicion
     }
 }
 

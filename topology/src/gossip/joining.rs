@@ -31,9 +31,11 @@ use crate::{
     backoff::Backoff,
     hash::rank,
     member::{MemberProfile, NodeRole},
+    overflow::count_overflow,
 };
 
-/// Maximum number of contacts: as many servers as one `Welcome` response can contain.
+/// Maximum number of contacts: as many servers as one `Welcome` response can contain. A further
+/// server displaces the contact with the most failed calls.
 const CONTACTS_MAX: usize = 12;
 
 /// Number of calls after which a contact is dropped, if this node knows another live member.
@@ -205,12 +207,21 @@ impl GossipEngine {
             && profile.dc == self.own_profile().dc
             && addr != self.own_profile().addr;
         let known = self.contacts.get(&addr);
-        let has_room = self.contacts.len() < CONTACTS_MAX || known.is_some();
-        if is_callable && has_room && known.is_none_or(|known| known.boot != boot) {
-            let not_before = self.now + delay;
-            let contact = ServerContact { profile, boot, not_before, calls: 0, failures: 0 };
-            self.contacts.insert(addr, contact);
+        if !is_callable || known.is_some_and(|known| known.boot == boot) {
+            return;
         }
+        if known.is_none() && self.contacts.len() >= CONTACTS_MAX {
+            count_overflow("server_contacts");
+            // An isolated node never gives up on its contacts, even if they were replaced long ago.
+            let called = self.contacts.iter().filter(|(_, contact)| contact.calls > 0);
+            let worst = called.max_by_key(|(_, contact)| (contact.failures, contact.calls));
+            let Some((&worst, _)) = worst else { return };
+            self.contacts.remove(&worst);
+        }
+
+        let not_before = self.now + delay;
+        let contact = ServerContact { profile, boot, not_before, calls: 0, failures: 0 };
+        self.contacts.insert(addr, contact);
     }
 
     /// Notes a failed call, so that reachable contacts are called first.

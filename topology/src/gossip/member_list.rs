@@ -42,7 +42,7 @@ use super::{
 };
 
 /// Maximum number of members: four times the largest supported pool. Protects the memory against a
-/// faulty peer.
+/// faulty peer. Departed clients make room for new members ([`MemberList::make_room`]).
 pub(crate) const MEMBERS_MAX: usize = 20_000;
 
 /// Maximum number of addresses whose rejection is remembered, so that it is not reported again. At
@@ -387,10 +387,9 @@ impl MemberList {
                 self.compare_same_node(&key, known, record)
             }
             Some(known) => self.resolve_name_conflict(known, record, now),
-            None if self.entries.len() >= MEMBERS_MAX => {
-                Some(RecordOutcome::Rejected(JoinRejection::PoolFull))
-            }
-            None => None,
+            None if self.entries.len() < MEMBERS_MAX => None,
+            None if record.stamp.leave_state != LeaveState::Stays => Some(RecordOutcome::Stale),
+            None => Some(RecordOutcome::Rejected(JoinRejection::PoolFull)),
         };
         outcome.unwrap_or_else(|| {
             let displaced = self.insert(&key, record);

@@ -163,8 +163,9 @@ impl GossipEngine {
         record: &MemberRecord,
         out: &mut Vec<GossipOutput>,
     ) -> Option<String> {
-        let superseded = self.member_list.remove_superseded(record, self.now);
-        self.report_dropped(superseded, out);
+        let mut dropped = self.member_list.remove_superseded(record, self.now);
+        dropped.extend(self.member_list.make_room(record));
+        self.report_dropped(dropped, out);
         match self.member_list.accept(record, self.now) {
             RecordOutcome::Stale => None,
             RecordOutcome::Own => {
@@ -257,9 +258,9 @@ impl GossipEngine {
         let me = self.member_list.me().record();
         // The joining node must refute the record of its previous run.
         let earlier = self.member_list.at(to).filter(|entry| !entry.is_live_server());
-        let servers = self.member_list.other_servers().chain(earlier).map(MemberEntry::record);
-        let records: Vec<MemberRecord> =
-            iter::once(me).chain(servers).take(WELCOME_RECORDS_MAX).collect();
+        let servers_max = WELCOME_RECORDS_MAX - 1 - usize::from(earlier.is_some());
+        let others = self.member_list.other_servers().take(servers_max).chain(earlier);
+        let records = iter::once(me).chain(others.map(MemberEntry::record));
         self.send_records(to, PacketKind::Welcome(reached), records, out);
     }
 
@@ -356,6 +357,10 @@ impl GossipEngine {
                 && self.member_list.live_datacenters().all(|dc| *dc != entry.record.profile.dc)
         };
         if silent.is_some_and(|silent| silent >= self.config.reap_after) && !is_lost() {
+            return;
+        }
+        // Departed members must not displace each other with every pull.
+        if silent.is_some() && !self.member_list.has_room_for(&entry.record.profile) {
             return;
         }
         if !self.member_list.has_record(&entry.record) {

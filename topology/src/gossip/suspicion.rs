@@ -88,6 +88,11 @@ impl GossipEngine {
         self.config.scope == PoolScope::Lan && self.size() > SMALL_POOL_MAX
     }
 
+    /// Returns the timeout of a suspicion in a large pool that no member confirms.
+    pub(super) fn suspicion_timeout_max(&self) -> Duration {
+        self.config.suspicion_timeout_min(self.size()).mul_f64(TIMEOUT_FACTORS[0])
+    }
+
     /// Returns the factor by which the timers of probes are stretched: 1, unless this node is slow
     /// and the pool is large.
     pub(super) fn probe_factor(&self) -> u32 {

@@ -4,6 +4,7 @@
 mod admission;
 mod cluster;
 mod growth;
+mod limits;
 mod network;
 mod removal;
 mod segments;

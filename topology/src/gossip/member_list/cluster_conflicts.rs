@@ -17,6 +17,7 @@ use crate::{
         record::{MemberRecord, Stamp},
     },
     name::Datacenter,
+    overflow::count_overflow,
 };
 
 /// Maximum number of remembered conflicts: the servers of some dozen datacenters. Further servers
@@ -149,6 +150,7 @@ impl MemberList {
         let is_new = same.is_none();
         conflict.since = same.map_or(conflict.since, |known| known.since);
         if known.is_none() && self.cluster_conflicts.len() >= CLUSTER_CONFLICTS_MAX {
+            count_overflow("cluster_conflicts");
             return false;
         }
         self.cluster_conflicts.insert(addr, ConflictEntry { conflict, stamp, silent_since: None });

@@ -1,14 +1,16 @@
-//! Removes members that have been failed or left for long enough.
+//! Removes members that have been failed or left for long enough, or earlier if the list is full.
 //!
 //! The failed servers of a datacenter without live ones stay in the WAN pool. They are the only record
 //! that the datacenter is lost, which lasts until it returns or an operator removes it.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
-use super::{MemberEntry, MemberList};
+use super::{DroppedMember, MEMBERS_MAX, MemberEntry, MemberList};
 use crate::{
-    member::{MemberStatus, PoolMember},
+    gossip::record::{LeaveState, MemberRecord},
+    member::{MemberProfile, MemberStatus, NodeRole, PoolMember},
     name::Datacenter,
+    overflow::count_overflow,
 };
 
 impl MemberList {
@@ -35,6 +37,37 @@ impl MemberList {
         self.ids.retain(|_, owner| self.entries.contains_key(owner));
         self.servers.retain(|key| self.entries.contains_key(key));
         due.into_iter().filter(MemberEntry::is_reported).map(|entry| entry.member).collect()
+    }
+
+    /// Tells whether the list can take a member without removing another one.
+    pub(crate) fn has_room_for(&self, profile: &MemberProfile) -> bool {
+        self.entries.len() < MEMBERS_MAX || self.entries.contains_key(&self.scope.key(profile))
+    }
+
+    /// If the list has no room for the new member of a record, removes and returns the client that
+    /// departed first. A member that has left displaces nobody.
+    pub(crate) fn make_room(&mut self, record: &MemberRecord) -> Option<DroppedMember> {
+        if self.has_room_for(&record.profile)
+            || record.stamp.leave_state != LeaveState::Stays
+            || self.rejection(record).is_some()
+        {
+            return None;
+        }
+        count_overflow("pool_members");
+        let clients =
+            self.entries.iter().filter(|(_, entry)| entry.member.profile.role == NodeRole::Client);
+        let (_, key) = clients.filter_map(|(key, entry)| Some((entry.reap_at?, key))).min()?;
+        let key = key.clone();
+
+        let dropped = self.remove(&key)?;
+        let profile = &dropped.member.profile;
+        if self.owners.get(&profile.addr) == Some(&key) {
+            self.owners.remove(&profile.addr);
+        }
+        if self.ids.get(&profile.id) == Some(&key) {
+            self.ids.remove(&profile.id);
+        }
+        Some(dropped)
     }
 
     /// Returns the datacenter of this node, and that of each live server.

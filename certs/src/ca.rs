@@ -24,7 +24,7 @@ use rcgen::{
 };
 use rustls::pki_types::DnsName;
 use time::{Duration, OffsetDateTime};
-use x509_parser::parse_x509_certificate;
+use x509_parser::{certificate::X509Certificate, parse_x509_certificate};
 
 use self::constraints::NamePermissions;
 pub use self::signing_request::SigningRequest;
@@ -342,6 +342,21 @@ impl Authority {
         Self { constraints: NamePermissions::default(), ..self }
     }
 
+    /// Creates an intermediate CA below this authority.
+    #[cfg(test)]
+    pub(crate) fn intermediate(
+        &self,
+        name: &str,
+        now: OffsetDateTime,
+        until: OffsetDateTime,
+    ) -> Self {
+        let (key, key_pem) = self.algorithm.generate().unwrap();
+        let mut params = params_until(name, now, until).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+        Self::load(&self.sign_as_given(params, &key).unwrap(), &key_pem).unwrap()
+    }
+
     fn issue_with_new_key(
         &self,
         params: CertificateParams,
@@ -418,8 +433,12 @@ impl CertificateValidity {
     pub(crate) fn from_der(der: &[u8]) -> Result<Self, CertError> {
         let (_, certificate) =
             parse_x509_certificate(der).map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+        Ok(Self::from_parsed(&certificate))
+    }
+
+    pub(crate) fn from_parsed(certificate: &X509Certificate<'_>) -> Self {
         let common_name = certificate.subject().iter_common_name().next();
-        Ok(Self {
+        Self {
             not_before: certificate.validity().not_before.to_datetime(),
             not_after: certificate.validity().not_after.to_datetime(),
             serial: format!("{:x}", certificate.tbs_certificate.serial),
@@ -427,7 +446,7 @@ impl CertificateValidity {
                 .and_then(|name| name.as_str().ok())
                 .unwrap_or_default()
                 .to_owned(),
-        })
+        }
     }
 }
 

@@ -31,6 +31,7 @@ pub use self::connector::{
 use crate::{
     ca::CertificateValidity,
     error::CertError,
+    expiry::ChainExpiry,
     store::{
         KeyFiles, KeySource, PemBundle, TlsClock, WallClock,
         renewal::{LoadedKeys, ReloadableKeys},
@@ -103,7 +104,7 @@ pub type HttpsAcceptor = ReloadableKeys<AcceptorCertificate>;
 pub struct AcceptorCertificate {
     bundle: PemBundle,
     tls: Arc<ServerConfig>,
-    validity: CertificateValidity,
+    expiry: ChainExpiry,
 }
 
 impl HttpsAcceptor {
@@ -153,7 +154,7 @@ impl LoadedKeys for AcceptorCertificate {
     ) -> Result<Self, CertError> {
         let unusable = |source| CertError::Unusable { what: "the HTTPS certificate", source };
         let certified = bundle.certified_key(provider)?;
-        let validity = CertificateValidity::from_pem(&bundle.certificates)?;
+        let expiry = ChainExpiry::new(&certified.cert, &bundle.authorities)?;
         let client_auth = match config.client_auth {
             ClientAuthMode::Disabled => Arc::new(NoClientAuth),
             ClientAuthMode::Required => {
@@ -176,19 +177,19 @@ impl LoadedKeys for AcceptorCertificate {
         tls.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
         tls.session_storage = Arc::new(NoServerSessionStorage {});
         tls.send_tls13_tickets = 0;
-        Ok(Self { bundle, tls: Arc::new(tls), validity })
+        Ok(Self { bundle, tls: Arc::new(tls), expiry })
     }
 
     fn bundle(&self) -> &PemBundle {
         &self.bundle
     }
 
-    fn validity(&self) -> &CertificateValidity {
-        &self.validity
+    fn expiry(&self) -> &ChainExpiry {
+        &self.expiry
     }
 
     fn log_replacement(&self) {
-        let CertificateValidity { serial, not_after, .. } = &self.validity;
+        let CertificateValidity { serial, not_after, .. } = self.expiry.leaf();
         info!(serial, expires = %not_after, "HTTPS certificate replaced");
     }
 }

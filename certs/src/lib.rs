@@ -3,6 +3,7 @@
 //! - [`ca::Authority`] issues certificates with datacenter, role and node ([`identity::Identity`]).
 //! - [`store::KeyStore`] holds a node's certificate and its trusted authorities, and replaces them
 //!   without closing connections.
+//! - [`expiry::ChainExpiry`] finds the certificate of a chain that expires first.
 //! - [`link::LinkEndpoint`] connects nodes with QUIC and mutual TLS.
 //! - [`enroll`] issues certificates to agents that have none, and renews them.
 //! - [`store::shared_secret`] derives an authority from a secret of all agents.
@@ -21,6 +22,7 @@ pub mod ca;
 pub mod coarse_timer;
 pub mod enroll;
 pub mod error;
+pub mod expiry;
 pub mod https;
 pub mod identity;
 pub mod initial;

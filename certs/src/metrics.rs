@@ -9,7 +9,8 @@ use topology::{
 
 series! {
     struct CertSeries {
-        /// Seconds until the node's own certificate expires; negative when it has expired.
+        /// Seconds until the node's certificate or a CA of its chain expires; negative afterwards. A certificate
+        /// from `auto_encrypt` or `auto_config` only counts when its renewal is overdue.
         expires: Gauge by file = "causeway.certs.expires.seconds",
         /// Connections closed because the peer's certificate expired or its authority is no longer
         /// trusted.

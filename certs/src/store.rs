@@ -15,7 +15,7 @@ use rustls::{
     RootCertStore,
     client::ResolvesClientCert,
     crypto::CryptoProvider,
-    pki_types::{PrivateKeyDer, UnixTime},
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
     server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::CertifiedKey,
     time_provider::TimeProvider,
@@ -29,8 +29,8 @@ use self::{
     shared_secret::SecretKeys,
 };
 use crate::{
-    ca::CertificateValidity,
     error::CertError,
+    expiry::ChainExpiry,
     identity::{Identity, IdentityDomains},
     metrics::CertMetrics,
     pem,
@@ -128,7 +128,7 @@ pub struct ActiveKeys {
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) clients: Arc<dyn ClientCertVerifier>,
     pub(crate) identity: Identity,
-    validity: CertificateValidity,
+    expiry: ChainExpiry,
 }
 
 impl WallClock {
@@ -198,6 +198,11 @@ impl KeyStore {
         self.current().identity.clone()
     }
 
+    /// Returns when the chain of a peer expires, with this node's trusted authorities.
+    pub(crate) fn expiry_of(&self, chain: &[CertificateDer<'_>]) -> Result<ChainExpiry, CertError> {
+        ChainExpiry::new(chain, &self.current().bundle.authorities)
+    }
+
     pub(crate) fn domains(&self) -> &IdentityDomains {
         &self.0.config.domains
     }
@@ -243,15 +248,15 @@ impl LoadedKeys for ActiveKeys {
         &self.bundle
     }
 
-    fn validity(&self) -> &CertificateValidity {
-        &self.validity
+    fn expiry(&self) -> &ChainExpiry {
+        &self.expiry
     }
 
     fn log_replacement(&self) {
         info!(
             identity = %self.identity,
-            serial = self.validity.serial,
-            expires = %self.validity.not_after,
+            serial = self.expiry.leaf().serial,
+            expires = %self.expiry.earliest().validity.not_after,
             authorities = self.roots.len(),
             "certificates replaced"
         );
@@ -325,13 +330,13 @@ impl ActiveKeys {
         let secret = derive_secret(bundle.private_key()?.secret_der());
         let first = certified.end_entity_cert().map_err(|_| CertError::KeyMismatch)?;
         let identity = Identity::from_certificate(first, domains)?;
-        let validity = CertificateValidity::from_der(first)?;
+        let expiry = ChainExpiry::new(&certified.cert, &bundle.authorities)?;
         let roots = Arc::new(root_store(&bundle.authorities)?);
         let clients =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider))
                 .build()
                 .map_err(|_| CertError::NoAuthority)?;
-        Ok(Self { generation, bundle, certified, secret, roots, clients, identity, validity })
+        Ok(Self { generation, bundle, certified, secret, roots, clients, identity, expiry })
     }
 
     /// Checks keys that are not used yet.

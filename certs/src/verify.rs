@@ -30,6 +30,7 @@ use topology::{Datacenter, NodeName, NodeRole};
 
 use self::server::{ServerRule, ServerVerifier, verify_chain};
 use crate::{
+    ca::CertificateValidity,
     identity::{Identity, IdentityError, can_be_same_node},
     metrics::RejectionReason,
     store::{ActiveKeys, KeyStore, unix_time},
@@ -190,6 +191,8 @@ pub(crate) enum CertificateSide {
 pub(crate) enum CertificateRejection {
     #[error("the certificate expired on {0}: replace it")]
     Expired(OffsetDateTime),
+    #[error("an intermediate CA of the certificate expired on {0}: replace it in cert_file")]
+    IntermediateExpired(OffsetDateTime),
     #[error("the certificate is not valid before {0}: check the clocks")]
     NotYetValid(OffsetDateTime),
     #[error(
@@ -209,7 +212,9 @@ pub(crate) enum CertificateRejection {
 impl CertificateRejection {
     fn reason(&self) -> RejectionReason {
         match self {
-            CertificateRejection::Expired(_) => RejectionReason::Expired,
+            CertificateRejection::Expired(_) | CertificateRejection::IntermediateExpired(_) => {
+                RejectionReason::Expired
+            }
             CertificateRejection::NotYetValid(_) => RejectionReason::NotYetValid,
             CertificateRejection::UnknownAuthority => RejectionReason::UnknownAuthority,
             CertificateRejection::NoIdentity(_) | CertificateRejection::UnexpectedIdentity(_) => {
@@ -221,9 +226,20 @@ impl CertificateRejection {
         }
     }
 
-    fn into_counted_error(self, keys: &KeyStore) -> Error {
+    /// Blames an intermediate for an expiry that is not the leaf's. WebPKI only reports the date.
+    pub(crate) fn for_leaf(self, leaf: &CertificateDer<'_>) -> Self {
+        let is_of_other = |date: OffsetDateTime| {
+            CertificateValidity::from_der(leaf).is_ok_and(|leaf| leaf.not_after != date)
+        };
+        match self {
+            Self::Expired(date) if is_of_other(date) => Self::IntermediateExpired(date),
+            rejection => rejection,
+        }
+    }
+
+    fn into_counted_error(self, keys: &KeyStore, leaf: &CertificateDer<'_>) -> Error {
         keys.metrics().count_rejection(self.reason());
-        self.into_error()
+        self.for_leaf(leaf).into_error()
     }
 
     /// Returns an error whose text is sent in the closing frame.
@@ -281,15 +297,15 @@ pub(crate) fn verify_again(
     // A connection without a certificate can't exist.
     let (end_entity, intermediates) =
         chain.split_first().ok_or(CertificateRejection::UnknownAuthority)?;
-    match side {
+    let verified = match side {
         CertificateSide::Server => {
-            verify_chain(keys.provider(), &current.roots, end_entity, intermediates, now)?;
+            verify_chain(keys.provider(), &current.roots, end_entity, intermediates, now)
         }
         CertificateSide::Client => {
-            current.clients.verify_client_cert(end_entity, intermediates, now)?;
+            current.clients.verify_client_cert(end_entity, intermediates, now).map(|_| ())
         }
-    }
-    Ok(())
+    };
+    verified.map_err(|error| CertificateRejection::from(error).for_leaf(end_entity))
 }
 
 /// Returns the reason if peers that trust the same authorities would reject this node's certificate.
@@ -312,7 +328,9 @@ pub(crate) fn peer_verifier(keys: KeyStore, expect: ExpectedPeer) -> Arc<dyn Ser
             verify_chain(keys.provider(), roots, end_entity, intermediates, now)?;
             Ok(expect.check(&Identity::from_certificate(end_entity, keys.domains())?)?)
         };
-        verify().map_err(|rejection: CertificateRejection| rejection.into_counted_error(&keys))
+        verify().map_err(|rejection: CertificateRejection| {
+            rejection.into_counted_error(&keys, end_entity)
+        })
     });
     Arc::new(ServerVerifier { provider, rule })
 }
@@ -359,7 +377,7 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, Error> {
         self.verify(end_entity, intermediates, now)
             .map(|()| ClientCertVerified::assertion())
-            .map_err(|rejection| rejection.into_counted_error(&self.keys))
+            .map_err(|rejection| rejection.into_counted_error(&self.keys, end_entity))
     }
 
     fn verify_tls12_signature(

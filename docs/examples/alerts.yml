@@ -107,7 +107,7 @@ groups:
         expr: causeway_certs_expires_seconds < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.file }} on {{ $labels.instance }}, or a CA of its chain, expires in {{ $value | humanizeDuration }}"
 
       - alert: CausewayCertificatesRefused
         expr: sum by (datacenter, instance, reason) (increase(causeway_certs_refused{reason!="busy"}[5m])) > 0

@@ -216,7 +216,9 @@ impl EnrolmentConfig {
                 verify_chain(&chain_provider, &roots, end_entity, intermediates, now)?;
                 Ok(expect.check(&Identity::from_certificate(end_entity, &domains)?)?)
             };
-            verify().map_err(CertificateRejection::into_error)
+            verify().map_err(|rejection: CertificateRejection| {
+                rejection.for_leaf(end_entity).into_error()
+            })
         });
         let verifier = ServerVerifier { provider: Arc::clone(&provider), rule };
         let clock = Arc::new(TlsClock(self.clock));

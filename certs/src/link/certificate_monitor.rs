@@ -9,6 +9,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use rustls::pki_types::CertificateDer;
 use tokio::time::Instant;
+use topology::backoff::{Backoff, RetryDelays};
 
 use crate::{
     ca::CertificateValidity,
@@ -24,12 +25,17 @@ const RENEWAL_AGE_MIN: Duration = Duration::from_secs(2);
 /// connection that is rarely pinged.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Delays between the requests with which the accepting side asks the dialling side to replace a
+/// connection. They begin short, because a request is a datagram that can be lost.
+const REQUEST_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), RENEWAL_INTERVAL);
+
 /// Result of a check.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum CertificateCheck {
     Valid,
     /// This node's or the peer's certificate was replaced since the handshake. The connection stays
-    /// usable, but the dialling side must replace it. Returned at most once per `RENEWAL_INTERVAL`.
+    /// usable, but the dialling side must replace it. Repeated after `RENEWAL_INTERVAL` on that side,
+    /// and with `REQUEST_BACKOFF` on the other one.
     Renew,
     /// The peer's certificate is no longer valid; the connection must be closed.
     Invalid(String),
@@ -45,6 +51,7 @@ pub(super) struct CertificateMonitor {
     next_expiry: Option<i64>,
     /// Earliest time at which a check may ask to replace the connection.
     next_renewal: Instant,
+    request_delays: RetryDelays,
 }
 
 impl CertificateMonitor {
@@ -59,6 +66,7 @@ impl CertificateMonitor {
             key_generation,
             next_expiry: next_expiry(keys, &peer_chain(quic)),
             next_renewal: Instant::now() + RENEWAL_AGE_MIN,
+            request_delays: REQUEST_BACKOFF.delays(),
         }
     }
 
@@ -87,7 +95,11 @@ impl CertificateMonitor {
         let outdated = current.generation.certificate != self.key_generation.certificate
             || connection.peer_requests_renewal.load(Ordering::Relaxed);
         if outdated && Instant::now() >= self.next_renewal {
-            self.next_renewal = Instant::now() + RENEWAL_INTERVAL;
+            let delay = match connection.initiator {
+                Initiator::Local => RENEWAL_INTERVAL,
+                Initiator::Remote => self.request_delays.next_delay(),
+            };
+            self.next_renewal = Instant::now() + delay;
             return CertificateCheck::Renew;
         }
         CertificateCheck::Valid
@@ -113,7 +125,7 @@ pub(super) fn peer_chain(quic: &quinn::Connection) -> Vec<CertificateDer<'static
 
 /// Returns when the next certificate of a chain expires, in seconds since 1970. Skips expired and
 /// unreadable certificates; `None` if no other is left.
-pub(super) fn next_expiry(keys: &KeyStore, chain: &[CertificateDer<'_>]) -> Option<i64> {
+fn next_expiry(keys: &KeyStore, chain: &[CertificateDer<'_>]) -> Option<i64> {
     let now = keys.clock().now().unix_timestamp();
     let ends = chain.iter().filter_map(|der| CertificateValidity::from_der(der).ok());
     ends.map(|validity| validity.not_after.unix_timestamp()).filter(|end| *end >= now).min()

@@ -33,6 +33,7 @@ pub use self::listener::Listener;
 use crate::{
     coarse_timer::CoarseTimer,
     error::{CallError, DatagramError, EndpointError},
+    expiry::ChainCertificate,
     identity::Identity,
     link::{
         HeartbeatRate, LinkConfig, LinkReply, LinkRequest, LinkTarget, PeerPath, PeerService,
@@ -167,9 +168,14 @@ impl LinkEndpoint {
         self.0.config.keys.clock()
     }
 
-    /// Returns how long this node's certificate remains valid; zero if it has expired.
+    /// Returns the certificate of this node's chain that expires first, which may be a CA.
+    pub fn earliest_expiry(&self) -> ChainCertificate {
+        self.0.config.keys.earliest_expiry()
+    }
+
+    /// Returns how long all certificates of this node's chain remain valid; zero if one has expired.
     pub fn certificate_life(&self) -> Duration {
-        let end = self.0.config.keys.validity().not_after;
+        let end = self.earliest_expiry().validity.not_after;
         (end - self.clock().now()).try_into().unwrap_or_default()
     }
 

@@ -13,6 +13,7 @@ use topology::gateway;
 
 use crate::{
     error::ConnectError,
+    expiry::ChainCertificate,
     identity::Identity,
     link::{
         LinkEndpoint, LinkTarget, NetworkProfile, certificate_monitor, channel::tcp,
@@ -42,8 +43,8 @@ const HEADERS_LEN_V6: u16 = 48;
 #[derive(Debug, Clone)]
 pub struct PathMeasurement {
     pub peer: Identity,
-    /// The earliest expiry among the certificates of the peer's chain that have not expired yet.
-    pub certificate_expiry: Option<OffsetDateTime>,
+    /// The certificate of the peer's chain that expires first, which may be a CA.
+    pub earliest_expiry: ChainCertificate,
     /// The largest packet that the peer has acknowledged, with IP and UDP headers.
     pub packet_len: u16,
     /// Percentage of the test packets that got no response; `None` if the deadline left no time to
@@ -120,11 +121,10 @@ impl LinkEndpoint {
         };
         samples.sort_by_key(|sample| sample.rtt);
         let is_v4 = quic.remote_address().ip().to_canonical().is_ipv4();
-        let expiry = certificate_monitor::next_expiry(&config.keys, &chain);
+        let expiry = config.keys.expiry_of(&chain).map_err(|error| failed(error.to_string()))?;
         Ok(PathMeasurement {
             peer: self.0.identity_of(&chain).map_err(failed)?,
-            certificate_expiry: expiry
-                .and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok()),
+            earliest_expiry: expiry.earliest().clone(),
             packet_len: stats.path.current_mtu
                 + if is_v4 { HEADERS_LEN_V4 } else { HEADERS_LEN_V6 },
             loss_percent: (lost * 100).checked_div(total).map(|percent| percent.min(100) as u32),

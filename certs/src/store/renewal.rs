@@ -15,11 +15,12 @@ use super::{
     KeyFiles, KeySource, PemBundle, PreparedKeys, ReloadOutcome, WATCH_INTERVAL, WallClock,
     shared_secret::SecretKeys,
 };
-use crate::{ca::CertificateValidity, error::CertError, metrics};
-
-/// Period before the expiry in which warnings are logged; at most the last third of the validity
-/// period.
-const WARNING_PERIOD: Duration = Duration::from_secs(14 * 24 * 3600);
+use crate::{
+    ca::CertificateValidity,
+    error::CertError,
+    expiry::{ChainCertificate, ChainExpiry, ChainPosition},
+    metrics,
+};
 
 /// Interval of the warnings.
 const DAILY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
@@ -48,7 +49,7 @@ pub trait LoadedKeys: Sized + Send + Sync + 'static {
 
     fn bundle(&self) -> &PemBundle;
 
-    fn validity(&self) -> &CertificateValidity;
+    fn expiry(&self) -> &ChainExpiry;
 
     fn log_replacement(&self);
 }
@@ -89,8 +90,14 @@ impl<K: LoadedKeys> ReloadableKeys<K> {
         self.0.current.load_full()
     }
 
+    /// Returns the validity of the leaf certificate.
     pub fn validity(&self) -> CertificateValidity {
-        self.current().validity().clone()
+        self.current().expiry().leaf().clone()
+    }
+
+    /// Returns the certificate of the chain that expires first.
+    pub fn earliest_expiry(&self) -> ChainCertificate {
+        self.current().expiry().earliest().clone()
     }
 
     /// Replaces the keys for all new handshakes. The certificate of a node must have the same
@@ -153,7 +160,7 @@ impl<K: LoadedKeys> ReloadableKeys<K> {
     }
 
     /// Runs forever: reads the files every [`WATCH_INTERVAL`], updates the expiry metric and warns
-    /// before the certificate expires. Call it once.
+    /// before a certificate of the chain expires. Call it once.
     pub async fn watch(self) {
         let owner = K::OWNER;
         let mut last_error = String::new();
@@ -182,10 +189,15 @@ impl<K: LoadedKeys> ReloadableKeys<K> {
     fn report_expiry(&self, warned: &mut Option<Instant>) {
         let current = self.current();
         let now = self.0.clock.now();
-        let validity = current.validity();
-        let left = validity.not_after - now;
-        self.0.expires.set(left.as_seconds_f64());
-        let Some(pause) = warning_interval(validity, now) else {
+        let from = self.0.source.load();
+        let certificate = match **from {
+            KeySource::Enrolment(_) => current.expiry().earliest_with_renewal(now),
+            _ => current.expiry().earliest(),
+        };
+        let expires = certificate.validity.not_after;
+        self.0.expires.set((expires - now).as_seconds_f64());
+
+        let Some(pause) = warning_interval(certificate, now) else {
             *warned = None;
             return;
         };
@@ -193,31 +205,38 @@ impl<K: LoadedKeys> ReloadableKeys<K> {
             return;
         }
         *warned = Some(Instant::now());
+
         let owner = K::OWNER;
-        let expires = validity.not_after;
-        let from = self.0.source.load();
-        let remedy = match &**from {
-            KeySource::Secret(keys) if keys.files.is_none() => "check the file of the secret",
-            KeySource::Files(_) | KeySource::Secret(_) => "replace its files, no restart needed",
-            KeySource::Enrolment(_) => "check why the servers do not renew it",
-            KeySource::Memory => "restart the agent to get a new one",
-        };
-        if left.is_negative() {
-            warn!(%expires, %from, "the certificate of {owner} has expired and is rejected by peers: {remedy}");
+        let remedy = remedy(&from, certificate.position);
+        if expires >= now {
+            warn!(%expires, %from, "{certificate} of {owner} expires soon: {remedy}");
+        } else if certificate.position == ChainPosition::Root {
+            // Links ignore the validity of a root, but most other programs do not.
+            warn!(%expires, %from, "{certificate} of {owner} has expired: {remedy}");
         } else {
-            warn!(%expires, %from, "the certificate of {owner} expires soon: {remedy}");
+            warn!(%expires, %from, "{certificate} of {owner} has expired and is rejected by peers: {remedy}");
         }
     }
 }
 
+/// Returns what to do about a certificate that expires.
+fn remedy(source: &KeySource, position: ChainPosition) -> &'static str {
+    match source {
+        KeySource::Memory => "restart the agent to get a new one",
+        _ if position != ChainPosition::Leaf => "replace the CA on all agents, no restart needed",
+        KeySource::Secret(keys) if keys.files.is_none() => "check the file of the secret",
+        KeySource::Files(_) | KeySource::Secret(_) => "replace its files, no restart needed",
+        KeySource::Enrolment(_) => "check why the servers do not renew it",
+    }
+}
+
 /// Returns the interval of the warnings; `None` if no warning is necessary yet.
-fn warning_interval(validity: &CertificateValidity, now: OffsetDateTime) -> Option<Duration> {
-    let left = validity.not_after - now;
-    let lifetime = validity.not_after - validity.not_before;
+fn warning_interval(certificate: &ChainCertificate, now: OffsetDateTime) -> Option<Duration> {
+    let left = certificate.validity.not_after - now;
     if left.is_negative() {
         return Some(EXPIRED_INTERVAL);
     }
-    if left >= time::Duration::try_from(WARNING_PERIOD).unwrap_or(lifetime).min(lifetime / 3) {
+    if !certificate.expires_soon(now) {
         return None;
     }
     Some(if left < DAILY_INTERVAL { LAST_DAY_INTERVAL } else { DAILY_INTERVAL })
@@ -233,7 +252,7 @@ mod tests {
         let serial = String::new();
         let common_name = String::new();
         let validity = CertificateValidity { not_before, not_after: date(of), serial, common_name };
-        warning_interval(&validity, date(days))
+        warning_interval(&ChainCertificate { position: ChainPosition::Leaf, validity }, date(days))
     }
 
     #[test]

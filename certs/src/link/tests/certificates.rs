@@ -81,6 +81,52 @@ async fn a_connection_ends_when_either_certificate_expires() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_expiry_of_an_intermediate_is_announced_and_named_as_the_cause() {
+    let network = network();
+    let root = authority();
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
+    let minute = Duration::from_secs(60);
+    let middle = root.intermediate("middle", start(), start() + Duration::from_secs(3600) + minute);
+    let mut of_b = bundle(&middle, &b, &[&root]);
+    of_b.certificates.push_str(middle.certificate_pem());
+    let (one, two) = two(&network, bundle(&root, &a, &[&root]), of_b);
+    assert_eq!(two.endpoint.certificate_life(), minute);
+    let measured = one.endpoint.probe_udp(&two.target(), Instant::now() + minute).await.unwrap();
+    assert_eq!(measured.earliest_expiry.to_string(), "the intermediate CA \"middle\"");
+
+    let cause = "an intermediate CA of the certificate expired on";
+    let error = hang(&one, &two).await;
+    assert!(error.to_string().contains(cause), "{error}");
+    one.call(&two, ECHO, b"").await.unwrap_err();
+    let path = one.path_to(two.endpoint.local_addr()).unwrap();
+    assert!(reason(&path).unwrap().contains(cause), "{:?}", reason(&path));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_request_for_a_renewal_is_repeated_soon() {
+    let network = network();
+    let ca = authority();
+    let a = server("dc1", "a");
+    let b = server("dc1", "b");
+    let lifetime = Duration::from_secs(30);
+    let (one, two) = two(&network, bundle(&ca, &a, &[&ca]), ending_in(&ca, &b, lifetime));
+    let peer_addr = two.endpoint.local_addr();
+    one.endpoint.connect(&two.target());
+    let up = one.path_when(peer_addr, PeerPath::is_up).await;
+    sleep(Duration::from_secs(5)).await;
+
+    // The request follows the next ping, and pings are 500 ms apart.
+    network.links().cut_one_way(&[peer_addr.ip()], &[one.endpoint.local_addr().ip()]);
+    two.keys.replace(bundle(&ca, &b, &[&ca])).unwrap();
+    sleep(Duration::from_millis(600)).await;
+    network.links().heal_all();
+
+    sleep(lifetime).await;
+    assert_eq!(one.path_to(peer_addr).unwrap().state, up.state);
+}
+
+#[tokio::test(start_paused = true)]
 async fn removing_an_authority_closes_its_connections() {
     let network = network();
     let old = authority();

@@ -150,8 +150,7 @@ impl Path<'_> {
             rtt_ms: measured.map(|it| millis(it.rtt)),
             certificate: certificate.to_owned(),
             certificate_expires_ms: measured
-                .and_then(|it| it.certificate_expiry)
-                .map(|expiry| expiry.unix_timestamp() * 1000),
+                .map(|it| it.earliest_expiry.validity.not_after.unix_timestamp() * 1000),
             clock_ahead_ms: measured
                 .and_then(|it| it.clock_ahead?.whole_milliseconds().try_into().ok()),
             problems,
@@ -194,6 +193,13 @@ impl Path<'_> {
                 "Its clock is {:.1} s {direction}. Synchronise both machines with NTP: certificates \
                  and the timeline depend on the time.",
                 ahead.abs().as_seconds_f64()
+            ));
+        }
+        let certificate = &measured.earliest_expiry;
+        if certificate.expires_soon(self.link.clock().now()) {
+            problems.push(format!(
+                "Its certificate chain is only valid until {}. Replace {certificate}.",
+                certificate.validity.not_after.date()
             ));
         }
         if !self.is_wan && tcp.is_some_and(|tcp| tcp != TcpResponse::Open) {

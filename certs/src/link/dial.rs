@@ -96,6 +96,9 @@ impl EndpointState {
                 }
             }
         }
+        if let Some(connection) = self.existing_connection(to) {
+            return Ok(connection?);
+        }
         let reason = "connections are lost immediately".into();
         Err(ConnectError::Failed { addr: to.addr, reason }.into())
     }

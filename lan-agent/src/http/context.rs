@@ -42,7 +42,7 @@ use super::{
     rules::{AccessRules, HttpLimits, PeerAddress},
     tree_reads::{self, TreeReads},
     union::{DatacenterSelection, parse_index_vector},
-    warnings::LoggedWarnings,
+    warnings::{FAILURE_LOG_PERIOD, LOG_PERIOD, LoggedWarnings},
 };
 use crate::{
     agent::{
@@ -88,6 +88,7 @@ pub(super) struct HttpState {
     /// Answers from the state of this agent.
     pub(super) long_work: LongWork<Option<ClientKey>>,
     pub(super) logged_warnings: LoggedWarnings,
+    pub(super) logged_failures: LoggedWarnings,
 }
 
 pub(super) struct RequestContext {
@@ -134,7 +135,8 @@ impl HttpState {
             tree_reads: TreeReads::without_join_window(),
             bodies: BodyReceiver::new(),
             long_work: LongWork::default(),
-            logged_warnings: LoggedWarnings::new(Instant::now()),
+            logged_warnings: LoggedWarnings::new(Instant::now(), LOG_PERIOD),
+            logged_failures: LoggedWarnings::new(Instant::now(), FAILURE_LOG_PERIOD),
         }
     }
 }

@@ -87,14 +87,13 @@ async fn handle(endpoint: Endpoint, state: Arc<HttpState>, cx: RequestContext) -
     });
     let reply = outcome.unwrap_or_else(|failure| {
         if failure.status.is_server_error() {
-            warn!(
-                %method,
-                path,
-                client = client.as_ref().map(display),
-                %trace,
-                error = %failure.text,
-                "request failed"
-            );
+            let client = client.as_ref().map(tracing::field::display);
+            let error = &failure.text;
+            if state.logged_failures.admit(error, Instant::now()) {
+                warn!(%method, path, client, %trace, %error, "request failed");
+            } else {
+                debug!(%method, path, client, %trace, %error, "request failed");
+            }
         }
         ApiReply::from(failure)
     });

@@ -6,19 +6,28 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use api::json_record::ignored::IgnoredFields;
+use host::metrics::count_overflow;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Keeps the header short: some clients reject headers of more than 8 KiB.
 const FIELDS_MAX: usize = 8;
 
-const LOG_PERIOD: Duration = Duration::from_secs(60 * 60);
+/// How often the same warning about ignored fields is logged.
+pub(super) const LOG_PERIOD: Duration = Duration::from_secs(60 * 60);
+
+/// How often the same error of a request is logged as a warning. During an outage, every request fails.
+pub(super) const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(60);
 
 /// The most warnings that are logged in one period, so that a client cannot fill the log.
 const LOGGED_MAX: usize = 256;
 
-/// The warnings that were logged in the current period, and when it began.
-pub(super) struct LoggedWarnings(Mutex<(BTreeSet<String>, Instant)>);
+/// Lets each warning into the log once in a period.
+pub(super) struct LoggedWarnings {
+    period: Duration,
+    /// The warnings that were logged in the current period, and when it began.
+    current: Mutex<(BTreeSet<String>, Instant)>,
+}
 
 /// Returns `None` if nothing was ignored.
 pub(super) fn describe(ignored: &IgnoredFields) -> Option<String> {
@@ -26,18 +35,22 @@ pub(super) fn describe(ignored: &IgnoredFields) -> Option<String> {
 }
 
 impl LoggedWarnings {
-    pub(super) fn new(now: Instant) -> Self {
-        Self(Mutex::new((BTreeSet::new(), now)))
+    pub(super) fn new(now: Instant, period: Duration) -> Self {
+        Self { period, current: Mutex::new((BTreeSet::new(), now)) }
     }
 
     /// Returns whether a warning is to be logged now, and then remembers it.
     pub(super) fn admit(&self, warning: &str, now: Instant) -> bool {
-        let (logged, began) = &mut *self.0.lock();
-        if now >= *began + LOG_PERIOD {
+        let (logged, began) = &mut *self.current.lock();
+        if now >= *began + self.period {
             logged.clear();
             *began = now;
         }
-        logged.len() < LOGGED_MAX && logged.insert(warning.to_owned())
+        if logged.len() >= LOGGED_MAX && !logged.contains(warning) {
+            count_overflow("logged_warnings");
+            return false;
+        }
+        logged.insert(warning.to_owned())
     }
 }
 
@@ -48,7 +61,7 @@ mod tests {
     #[tokio::test]
     async fn each_warning_is_logged_once_in_a_period() {
         let now = Instant::now();
-        let log = LoggedWarnings::new(now);
+        let log = LoggedWarnings::new(now, LOG_PERIOD);
         assert_eq!(["a", "b", "a"].map(|warning| log.admit(warning, now)), [true, true, false]);
         let admitted = (0..1000).filter(|number| log.admit(&number.to_string(), now));
         assert_eq!(admitted.count(), LOGGED_MAX - 2);

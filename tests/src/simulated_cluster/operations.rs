@@ -79,6 +79,20 @@ impl SimulatedCluster {
         self.apply_faults(&self.faults.clone());
     }
 
+    /// Advances the simulation in one step, which costs far less than the slices of [`Self::run`].
+    ///
+    /// # Panics
+    ///
+    /// If several nodes run, because they could not exchange packets.
+    pub fn run_in_one_step(&mut self, time: Duration) {
+        self.now += time;
+        let mut running = self.nodes.iter().filter_map(|node| node.running.as_ref());
+        if let Some(node) = running.next() {
+            assert!(running.next().is_none(), "at most one node runs");
+            node.machine.run_until(self.now);
+        }
+    }
+
     /// Runs a task on a node until it has ended. Returns `None` if the node does not run, or crashes.
     pub fn complete<T: Send + 'static>(
         &mut self,

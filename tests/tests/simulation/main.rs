@@ -33,6 +33,7 @@ mod signals;
 mod silent_server;
 mod sites;
 mod snapshots;
+mod tombstones;
 mod traffic;
 
 use tests::credentials::credentials;

@@ -323,6 +323,34 @@ fn returning_primary_follows_and_reports_what_only_it_had() {
     }
 }
 
+/// The month passes while all servers are off, so it costs no heartbeats.
+#[test]
+fn a_primary_that_was_lost_for_a_month_follows_and_revives_nothing() {
+    for seed in seeds::of(0..1) {
+        let mut simulation = PrimarySimulation::new(seed);
+        simulation.run_request(0, None, set_entry("deleted", 0)).unwrap();
+        simulation.wait_until_equal();
+        simulation.cluster.crash(0);
+        simulation.repeat(|simulation| simulation.promote(1, false));
+        let delete =
+            RecordWrite::ConfigDelete { kind: KIND.into(), name: "deleted".into(), cas: None };
+        simulation.run_request(1, None, Operation::Write(delete)).unwrap();
+        simulation.cluster.run(DETECTION_MAX);
+
+        (1..DATACENTERS).for_each(|number| simulation.cluster.crash(number));
+        simulation.cluster.run_in_one_step(Duration::from_hours(30 * 24));
+        (1..DATACENTERS).for_each(|number| simulation.cluster.start(number));
+        simulation.repeat(|simulation| simulation.run_request(1, None, set_entry("first", 1)));
+
+        simulation.cluster.start(0);
+        simulation.wait_until_equal();
+        assert_eq!(simulation.primary(0), Some(Primary { epoch: 1, dc: datacenter_name(1) }));
+        let entries = simulation.entries(0).unwrap();
+        assert_eq!(entries.keys().collect::<Vec<_>>(), ["first"]);
+        assert_eq!(version(&entries["first"]), 1);
+    }
+}
+
 /// Although clocks are wrong by years, no change is replaced by an earlier one.
 #[test]
 fn planned_hand_over_keeps_the_order_of_changes() {

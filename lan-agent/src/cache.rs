@@ -7,16 +7,19 @@
 //!               └── file                          loaded at start, written in the background
 //! ```
 //!
-//! An entry requested with `?cached` is refreshed until it has not been used for three days. Other
-//! answers are only stored. The table is a persistent map behind an atomic pointer, so that reads
-//! take no lock. Its size is limited; the least recently used entries are evicted first. [`rules`]
-//! and [`prune`] contain the decisions as pure functions.
+//! An entry requested with `?cached` is refreshed until it has not been used for three days, or
+//! until other entries need its place (`refreshes`). Other answers are only stored.
+//!
+//! The table is a persistent map behind an atomic pointer, so that reads take no lock. Its size is
+//! limited; the least recently used entries are evicted first. [`rules`] and [`prune`] contain the
+//! decisions as pure functions.
 
 pub mod entry;
 pub mod prune;
 pub mod rules;
 
 mod file;
+mod refreshes;
 mod restored;
 
 use std::{
@@ -37,12 +40,14 @@ use arc_swap::ArcSwap;
 use imbl::OrdMap;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
 use topology::Datacenter;
 
 use self::{
     entry::CacheEntry,
     file::CacheFile,
     prune::KnownFailures,
+    refreshes::Refreshes,
     restored::RestoredAnswers,
     rules::{EntryFreshness, RefreshState},
 };
@@ -54,8 +59,7 @@ use crate::{
 /// Maximum size of all entries: 10,000 services with a dozen instances each.
 pub const BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Maximum number of entries: three times as many as a busy agent needs. Each refreshed entry has a
-/// blocking query, which costs a few KiB on both sides.
+/// Maximum number of entries: three times as many as a busy agent needs.
 pub const ENTRIES_MAX: usize = 32_768;
 
 /// The part of the limit that is freed at once, so that not every insertion evicts.
@@ -113,6 +117,7 @@ struct CacheInner {
     table: ArcSwap<CacheTable>,
     /// Answers from the cache file that belong to tokens.
     restored: RestoredAnswers,
+    refreshes: Refreshes,
     write_lock: Mutex<()>,
     bytes: AtomicIsize,
     bytes_max: usize,
@@ -134,6 +139,7 @@ impl Cache {
         Self(Arc::new(CacheInner {
             table: ArcSwap::default(),
             restored: RestoredAnswers::default(),
+            refreshes: Refreshes::default(),
             write_lock: Mutex::default(),
             bytes: AtomicIsize::new(0),
             bytes_max,
@@ -163,6 +169,12 @@ impl Cache {
         self.count_bytes(entry.size() as isize);
         self.evict_excess(&entry);
         entry
+    }
+
+    /// Reserves the refresh of an entry for the caller; `None` if another task refreshes it already.
+    /// When the token is cancelled, the caller has to stop and call [`CacheEntry::end_refresh`].
+    pub(crate) fn start_refresh(&self, entry: &Arc<CacheEntry>) -> Option<CancellationToken> {
+        entry.start_refresh().then(|| self.0.refreshes.add(entry))
     }
 
     /// Removes the answer to a request that is no longer permitted.
@@ -238,8 +250,7 @@ impl Cache {
         let enough = |max: usize| max - max / EVICTED_PART;
         let table = self.0.table.load_full();
         let mut by_age: Vec<_> = table.values().filter(|it| !Arc::ptr_eq(it, keep)).collect();
-        // Lookups of nonexistent names must not evict useful entries.
-        by_age.sort_by_key(|entry| (!entry.is_empty(), entry.last_used_ms()));
+        by_age.sort_by_cached_key(|entry| entry.usefulness());
         let mut left = CacheTable::clone(&table);
         for entry in by_age {
             if self.bytes() <= enough(self.0.bytes_max) && left.len() <= enough(ENTRIES_MAX) {
@@ -250,7 +261,7 @@ impl Cache {
         self.0.table.store(Arc::new(left));
     }
 
-    /// Removes entries that have not been used for [`UNUSED_MAX`].
+    /// Removes entries that have not been used for [`UNUSED_MAX`], and stops useless refreshes.
     pub(crate) fn expire(&self, now_ms: u64) {
         let unused_max = UNUSED_MAX.as_millis() as u64;
         let _writing = self.0.write_lock.lock();
@@ -261,6 +272,7 @@ impl Cache {
         table.values().filter(is_unused).for_each(|entry| self.evict(&mut left, entry));
         self.0.table.store(Arc::new(left));
         self.0.restored.expire(now_ms.saturating_sub(unused_max));
+        self.0.refreshes.expire(now_ms);
     }
 
     fn evict(&self, table: &mut CacheTable, entry: &Arc<CacheEntry>) {

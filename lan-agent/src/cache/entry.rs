@@ -5,7 +5,10 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicU8, AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
     time::Duration,
 };
@@ -134,6 +137,17 @@ impl CacheEntry {
         self.answer.load().as_ref().is_none_or(|answer| answer.body.len() <= EMPTY_LEN)
     }
 
+    /// Returns whether a blocking query waits for the answer to change.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.changes.receiver_count() > 0
+    }
+
+    /// Orders entries: the lowest is the first to lose its refresh or its place. Lookups of nonexistent
+    /// names must not displace others. Requests change the value at any time, also during a sort.
+    pub(super) fn usefulness(&self) -> (bool, bool, u64) {
+        (self.is_awaited(), !self.is_empty(), self.last_used_ms())
+    }
+
     /// Returns the approximate size in bytes.
     pub(super) fn size(&self) -> usize {
         ENTRY_OVERHEAD + self.answer.load().as_ref().map_or(0, |answer| answer.body.len())
@@ -141,13 +155,27 @@ impl CacheEntry {
 
     /// Reserves the refresh for the caller. Returns `false` if another task refreshes the entry
     /// already.
-    pub(crate) fn start_refresh(&self) -> bool {
-        !self.has_refresher.swap(true, Relaxed)
+    pub(super) fn start_refresh(&self) -> bool {
+        !self.has_refresher.swap(true, SeqCst)
+    }
+
+    pub(crate) fn has_refresher(&self) -> bool {
+        self.has_refresher.load(SeqCst)
+    }
+
+    /// Marks the answer as no longer refreshed since `since_ms`, and wakes the requests that wait for it.
+    pub(crate) fn end_refresh(&self, since_ms: u64) {
+        // In this order, a request that marks the entry as refreshed afterwards also starts a refresh.
+        self.has_refresher.store(false, SeqCst);
+        if self.refresh_state.swap(NONE, SeqCst) == ACTIVE {
+            self.confirmed_ms.fetch_max(since_ms, Relaxed);
+        }
+        self.changes.send_modify(|count| *count += 1);
     }
 
     /// Marks the answer as current and refreshed.
     pub(crate) fn mark_refreshing(&self) {
-        self.refresh_state.store(ACTIVE, Relaxed);
+        self.refresh_state.store(ACTIVE, SeqCst);
     }
 
     /// Marks the answer as unconfirmed since `since_ms`.

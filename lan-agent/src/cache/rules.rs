@@ -91,7 +91,7 @@ pub fn decide(
         };
     }
     match refresh {
-        // The entry has not been refreshed so far.
+        // No task refreshes the entry.
         RefreshState::None if reachable => CacheDecision::Fetch { or_cached: true },
         _ => CacheDecision::UseCached,
     }

@@ -7,7 +7,10 @@ use api::{
 };
 use bytes::Bytes;
 
-use super::*;
+use super::{
+    refreshes::{EMPTY_UNUSED_MAX, REFRESHES_MAX},
+    *,
+};
 
 impl Cache {
     /// Stores an answer and marks the entry as used.
@@ -15,6 +18,12 @@ impl Cache {
         let entry = self.get_or_insert(key, now_ms);
         entry.touch(now_ms);
         self.update(&entry, answer, now_ms);
+    }
+
+    /// Stores an answer of `len` bytes and starts its refresh.
+    fn refresh(&self, service: usize, len: usize, now_ms: u64) -> CancellationToken {
+        self.store(&key(service), &answer(1, len), now_ms);
+        self.start_refresh(&self.get(&key(service)).unwrap()).unwrap()
     }
 }
 
@@ -64,6 +73,46 @@ fn entry_count_is_limited() {
     (0..=ENTRIES_MAX).for_each(|number| cache.store(&key(number), &answer(1, 1), number as u64));
     assert!(cache.len() <= ENTRIES_MAX && cache.len() > ENTRIES_MAX / 2, "{}", cache.len());
     assert!(cache.get(&key(0)).is_none() && cache.get(&key(ENTRIES_MAX)).is_some());
+}
+
+#[test]
+fn refreshes_of_unknown_names_stop_first() {
+    let cache = Cache::new(usize::MAX >> 1, None);
+    let useful = cache.refresh(0, 100, 0);
+    let awaited = cache.refresh(1, 1, 0);
+    let _waiting = cache.get(&key(1)).unwrap().changes();
+    let junk: Vec<_> =
+        (2..2 + 2 * REFRESHES_MAX).map(|number| cache.refresh(number, 1, number as u64)).collect();
+    let new = cache.refresh(usize::MAX, 100, 0);
+
+    assert!(!useful.is_cancelled() && !awaited.is_cancelled() && !new.is_cancelled());
+    assert!(junk[0].is_cancelled());
+    assert!(junk.iter().filter(|stop| !stop.is_cancelled()).count() <= REFRESHES_MAX - 3);
+}
+
+#[test]
+fn unused_lookup_without_result_is_no_longer_refreshed() {
+    let cache = Cache::new(1 << 20, None);
+    let empty = cache.refresh(1, 1, 0);
+    let useful = cache.refresh(2, 100, 0);
+    let unused_max_ms = topology::duration::millis(EMPTY_UNUSED_MAX);
+    cache.expire(unused_max_ms);
+    assert!(!empty.is_cancelled());
+    cache.expire(unused_max_ms + 1);
+    assert!(empty.is_cancelled() && !useful.is_cancelled());
+}
+
+#[test]
+fn answer_ages_after_its_refresh_has_ended() {
+    let cache = Cache::new(1 << 20, None);
+    let _stop = cache.refresh(1, 100, 1000);
+    let entry = cache.get(&key(1)).unwrap();
+    entry.mark_refreshing();
+    assert!(cache.start_refresh(&entry).is_none());
+    entry.end_refresh(5000);
+    let aged = EntryFreshness { refresh: RefreshState::None, age: Duration::from_secs(4) };
+    assert_eq!(freshness(&entry, 9000, None), aged);
+    assert!(cache.start_refresh(&entry).is_some());
 }
 
 #[test]

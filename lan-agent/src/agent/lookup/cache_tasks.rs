@@ -12,6 +12,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, MissedTickBehavior, sleep, timeout},
 };
+use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
 use super::{cached, mesh_rules};
@@ -42,18 +43,18 @@ const FALLBACK_RETRY: Duration = Duration::from_secs(1);
 
 /// Starts to refresh an entry, unless a task refreshes it already.
 pub(super) fn start_refresh(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
-    if entry.start_refresh() {
-        tokio::spawn(refresh(agent.clone(), entry.clone()));
+    if let Some(ended) = agent.cache.start_refresh(entry) {
+        tokio::spawn(refresh(agent.clone(), entry.clone(), ended));
     }
 }
 
-/// Refreshes an entry until it is evicted or the agent stops.
-async fn refresh(agent: Arc<Agent>, entry: Arc<CacheEntry>) {
+/// Refreshes an entry until the cache ends the refresh or the agent stops.
+async fn refresh(agent: Arc<Agent>, entry: Arc<CacheEntry>, ended: CancellationToken) {
     let stop = agent.stopping().clone();
     tokio::select! {
         biased;
         () = stop.cancelled() => {}
-        () = entry.evicted.cancelled() => {}
+        () = ended.cancelled() => entry.end_refresh(last_certain_ms(&agent)),
         () = refresh_loop(&agent, &entry) => {}
     }
 }
@@ -78,9 +79,7 @@ async fn refresh_loop(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
                 return agent.cache.forget(&entry.key);
             }
             Err(error) => {
-                let unnoticed = DETECTION_TIME_MAX + cached::detection_delay(agent);
-                let confirmed_ms = agent.now_ms().saturating_sub(unnoticed.as_millis() as u64);
-                entry.interrupt_refresh(confirmed_ms);
+                entry.interrupt_refresh(last_certain_ms(agent));
                 // Requests that no server has received are no reason to wait longer.
                 failures += u32::from(!matches!(error, RpcError::Disconnected(_)));
                 debug!(%error, failures, "could not refresh a cached answer");
@@ -94,6 +93,13 @@ async fn refresh_loop(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
             }
         }
     }
+}
+
+/// Returns when a waiting refresh was last certain to receive changes: its server may have failed
+/// unnoticed since.
+fn last_certain_ms(agent: &Agent) -> u64 {
+    let unnoticed = DETECTION_TIME_MAX + cached::detection_delay(agent);
+    agent.now_ms().saturating_sub(unnoticed.as_millis() as u64)
 }
 
 /// Returns the index for the next blocking query. 0 if the index decreased, for example after a

@@ -102,7 +102,8 @@ pub(super) fn mirror_age_max(agent: &Agent, entry: &CacheEntry) -> Option<Durati
     Some(freshness.age.saturating_add(answer.meta.last_contact).saturating_add(MIRROR_LAG_MAX))
 }
 
-/// Waits until the entry changes or the wait is over. Fails if the servers become unreachable.
+/// Waits until the entry changes, its refresh ends or the wait is over. Fails if the servers become
+/// unreachable.
 pub(super) async fn wait_for_change(
     agent: &Agent,
     entry: &CacheEntry,
@@ -116,6 +117,10 @@ pub(super) async fn wait_for_change(
         status.mark_unchanged();
         // An entry loses its answer when the request is no longer permitted.
         if entry.answer().is_none_or(|answer| has_changed(&entry.key, &answer, blocking.index)) {
+            return Ok(());
+        }
+        // No change would arrive. The next request of the client starts a new refresh.
+        if !entry.has_refresher() {
             return Ok(());
         }
         if entry.key.dc.is_none()

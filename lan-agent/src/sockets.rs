@@ -10,6 +10,7 @@ use std::{
     sync::Arc,
 };
 
+use host::connection_slots::{Confirmation, ConnectionSlot, ConnectionSlots};
 use metrics::Gauge;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
@@ -49,21 +50,23 @@ pub(crate) enum ClientKey {
     Socket(Arc<Path>),
 }
 
+/// Adds a limit for each client to [`ConnectionSlots`].
 pub(crate) struct ConnectionLimiter {
-    open: Mutex<OpenConnections>,
-    total_max: usize,
+    slots: ConnectionSlots,
+    /// The number of connections of each client that has any.
+    by_client: Mutex<HashMap<ClientKey, usize>>,
     /// Shows the number of open connections.
     gauge: Gauge,
 }
 
-#[derive(Default)]
-struct OpenConnections {
-    total: usize,
-    by_client: HashMap<ClientKey, usize>,
-}
-
 /// An open connection. Dropping it frees its place.
 pub(crate) struct ConnectionPermit {
+    slot: ConnectionSlot,
+    _counted: CountedConnection,
+}
+
+/// Counts towards the limit of a client until it is dropped.
+struct CountedConnection {
     connections: Arc<ConnectionLimiter>,
     client: ClientKey,
 }
@@ -76,39 +79,56 @@ pub(crate) enum ExceededLimit {
 
 impl ConnectionLimiter {
     pub(crate) fn new(total_max: usize, gauge: Gauge) -> Arc<Self> {
-        Arc::new(Self { open: Mutex::default(), total_max, gauge })
+        Arc::new(Self {
+            slots: ConnectionSlots::new(total_max),
+            by_client: Mutex::default(),
+            gauge,
+        })
     }
 
-    /// Counts a new connection, or returns the limit that it would exceed.
-    pub(crate) fn open(
+    /// Admits a new connection, if necessary in place of an unconfirmed one, or returns the limit that it
+    /// would exceed.
+    pub(crate) async fn open(
         self: &Arc<Self>,
         client: ClientKey,
         per_client_max: usize,
     ) -> Result<ConnectionPermit, ExceededLimit> {
-        let mut open = self.open.lock();
-        let of_client = open.by_client.get(&client).copied().unwrap_or_default();
-        if of_client >= per_client_max {
-            return Err(ExceededLimit::Client);
+        let counted = self.count(client, per_client_max).ok_or(ExceededLimit::Client)?;
+        let slot = self.slots.take().await.ok_or(ExceededLimit::Total)?;
+        Ok(ConnectionPermit { slot, _counted: counted })
+    }
+
+    fn count(self: &Arc<Self>, client: ClientKey, max: usize) -> Option<CountedConnection> {
+        let mut by_client = self.by_client.lock();
+        let open = by_client.get(&client).copied().unwrap_or_default();
+        if open >= max {
+            return None;
         }
-        if open.total >= self.total_max {
-            return Err(ExceededLimit::Total);
-        }
-        open.total += 1;
+        by_client.insert(client.clone(), open + 1);
         self.gauge.increment(1);
-        open.by_client.insert(client.clone(), of_client + 1);
-        Ok(ConnectionPermit { connections: self.clone(), client })
+        Some(CountedConnection { connections: self.clone(), client })
     }
 }
 
-impl Drop for ConnectionPermit {
+impl ConnectionPermit {
+    pub(crate) fn confirmation(&self) -> Confirmation {
+        self.slot.confirmation()
+    }
+
+    /// Serves the connection until it ends or is displaced.
+    pub(crate) async fn run(self, connection: impl Future<Output = ()>) {
+        self.slot.run(connection).await;
+    }
+}
+
+impl Drop for CountedConnection {
     fn drop(&mut self) {
-        let mut open = self.connections.open.lock();
-        open.total -= 1;
+        let mut by_client = self.connections.by_client.lock();
         self.connections.gauge.decrement(1);
-        if let Some(of_client) = open.by_client.get_mut(&self.client) {
-            *of_client -= 1;
-            if *of_client == 0 {
-                open.by_client.remove(&self.client);
+        if let Some(open) = by_client.get_mut(&self.client) {
+            *open -= 1;
+            if *open == 0 {
+                by_client.remove(&self.client);
             }
         }
     }
@@ -116,30 +136,46 @@ impl Drop for ConnectionPermit {
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
+
     use super::*;
 
     fn client(last: u8) -> ClientKey {
         ClientKey::Addr([10, 0, 0, last].into())
     }
 
-    #[test]
-    fn connections_are_limited_per_client_and_in_total() {
+    #[tokio::test]
+    async fn connections_are_limited_per_client_and_in_total() {
         let connections = ConnectionLimiter::new(3, Gauge::noop());
-        let open = |last| connections.open(client(last), 2);
-        let first = open(1).unwrap();
-        let _second = open(1).unwrap();
-        assert_eq!(open(1).err(), Some(ExceededLimit::Client));
-        let _third = open(2).unwrap();
-        assert_eq!(open(3).err(), Some(ExceededLimit::Total));
+        let open = async |last: u8| {
+            let opened = connections.open(client(last), 2).await;
+            opened.inspect(|permit| permit.confirmation().confirm())
+        };
+        let first = open(1).await.unwrap();
+        let _second = open(1).await.unwrap();
+        assert_eq!(open(1).await.err(), Some(ExceededLimit::Client));
+        let _third = open(2).await.unwrap();
+        assert_eq!(open(3).await.err(), Some(ExceededLimit::Total));
         drop(first);
-        let _fourth = open(3).unwrap();
-        assert_eq!(open(1).err(), Some(ExceededLimit::Total));
+        let _fourth = open(3).await.unwrap();
+        assert_eq!(open(1).await.err(), Some(ExceededLimit::Total));
     }
 
-    #[test]
-    fn clients_without_connections_are_forgotten() {
+    #[tokio::test]
+    async fn silent_connections_lock_nobody_out() {
+        let connections = ConnectionLimiter::new(10, Gauge::noop());
+        for last in 0..20 {
+            let permit = connections.open(client(last), 1).await.unwrap();
+            tokio::spawn(permit.run(pending()));
+        }
+        let _permit = connections.open(client(99), 1).await.unwrap();
+        assert_eq!(connections.by_client.lock().len(), 10);
+    }
+
+    #[tokio::test]
+    async fn clients_without_connections_are_forgotten() {
         let connections = ConnectionLimiter::new(1, Gauge::noop());
-        drop(connections.open(client(1), 1).unwrap());
-        assert!(connections.open.lock().by_client.is_empty());
+        drop(connections.open(client(1), 1).await.unwrap());
+        assert!(connections.by_client.lock().is_empty());
     }
 }

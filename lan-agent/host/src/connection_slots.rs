@@ -14,6 +14,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
+use crate::metrics::count_overflow;
+
 pub struct ConnectionSlots {
     permits: Arc<Semaphore>,
     /// The oldest first. May also contain connections that are confirmed or closed by now.
@@ -66,6 +68,7 @@ impl ConnectionSlots {
         let oldest =
             std::iter::from_fn(|| unconfirmed.pop_front()).find_map(|it| still_unconfirmed(&it))?;
         oldest.displaced.notify_one();
+        count_overflow("connections");
         Some(())
     }
 }

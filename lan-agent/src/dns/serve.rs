@@ -26,6 +26,7 @@ use hickory_server::{
     net::{DnsStreamHandle, runtime::iocompat::AsyncIoTokioAsStd, tcp},
     server::TimeoutStream,
 };
+use host::connection_slots::Confirmation;
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Semaphore, SemaphorePermit},
@@ -213,25 +214,26 @@ impl DnsServer {
             match accepted {
                 Ok((stream, from)) => {
                     let client = ClientKey::Addr(from.ip());
-                    let Ok(permit) = self.connections.open(client, self.per_client_max) else {
+                    let Ok(permit) = self.connections.open(client, self.per_client_max).await
+                    else {
                         api::limits::exceeded("dns_connections");
                         self.metrics.connections_refused.increment(1);
                         debug!(%from, "DNS connection rejected: too many connections");
                         continue;
                     };
                     let server = self.clone();
-                    tasks.spawn(async move {
-                        let _permit = permit;
+                    let confirmation = permit.confirmation();
+                    tasks.spawn(permit.run(async move {
                         tokio::select! {
                             biased;
                             () = server.stop.cancelled() => {}
-                            ended = server.handle_connection(stream, from) => {
+                            ended = server.handle_connection(stream, from, confirmation) => {
                                 if let Err(error) = ended {
                                     debug!(%from, %error, "DNS connection failed");
                                 }
                             }
                         }
-                    });
+                    }));
                 }
                 Err(error) => {
                     warn!(%error, "could not accept a DNS connection");
@@ -246,6 +248,7 @@ impl DnsServer {
         self: &Arc<Self>,
         stream: TcpStream,
         from: SocketAddr,
+        confirmation: Confirmation,
     ) -> io::Result<()> {
         stream.set_nodelay(true)?;
         let (stream, mut answers) = tcp::TcpStream::from_stream_with_buffer_size(
@@ -281,6 +284,7 @@ impl DnsServer {
             }
             match parsed {
                 IncomingMessage::Question(request) => {
+                    confirmation.confirm();
                     match self.admit_pipelined(&request, in_progress.len()) {
                         Some(permit) => {
                             let answer = self.clone().answer(request, Transport::Tcp, from.ip());

@@ -3,7 +3,9 @@
 //! A connection uses HTTP/1.1 or HTTP/2, detected from its first bytes, with or without TLS. It is
 //! closed if the client is idle for [`IDLE_TIMEOUT`] ([`host::connection_activity`]) or reads nothing for
 //! [`STALL_TIMEOUT`]. A client with too many connections gets status 429. If there are too many in
-//! total, all new ones get status 503.
+//! total, a new one displaces the oldest one without a request ([`host::connection_slots`]), or gets
+//! status 503 if there is none. On the port of the health URL, 503 would move all traffic to another
+//! datacenter, so a new connection displaces the oldest one there even if that has made requests.
 //!
 //! When the agent stops, the listeners close first. Connections end after their current request.
 //! Those that remain after the grace period are closed.
@@ -21,7 +23,10 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Either},
 };
-use host::connection_activity::{ConnectionActivity, ResponseBody};
+use host::{
+    connection_activity::{ConnectionActivity, ResponseBody},
+    connection_slots::Confirmation,
+};
 use hyper::{
     Request, Response,
     body::Incoming as Body,
@@ -56,7 +61,7 @@ use super::{
 use crate::{
     agent::Agent,
     limits,
-    sockets::{ConnectionLimiter, ConnectionPermit, ExceededLimit},
+    sockets::{ConnectionLimiter, ExceededLimit},
 };
 
 /// How long a client may neither complete a request head nor read a part of a response. Longer than
@@ -104,6 +109,7 @@ const CONNECTION_TURNS: usize = 32;
 
 struct HttpServer {
     agent: Arc<Agent>,
+    endpoints: Endpoints,
     router: Router,
     responses: Option<Arc<ResponseCache>>,
     connections: Arc<ConnectionLimiter>,
@@ -131,6 +137,8 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamExecutor {
 struct Caller {
     peer: PeerAddress,
     remote: Option<RemoteDatacenter>,
+    /// Protects the connection from displacement after its first request.
+    confirmation: Confirmation,
 }
 
 /// Opens the listeners. Returns their addresses and a future that serves requests. The future ends
@@ -162,6 +170,7 @@ pub fn bind(
     };
     let woken = WakeQueue::new(CONNECTION_TURNS);
     let server = Arc::new(HttpServer {
+        endpoints,
         router,
         responses,
         connections: ConnectionLimiter::new(
@@ -229,7 +238,7 @@ async fn accept(server: Arc<HttpServer>, listener: HttpListener, remote: Option<
         };
         match accepted {
             Ok((incoming, peer)) => {
-                handle_connection(&server, incoming, Caller { peer, remote: remote.clone() })
+                handle_connection(&server, incoming, peer, remote.clone()).await
             }
             Err(error) => {
                 warn!(%error, "could not accept an HTTP connection");
@@ -239,10 +248,14 @@ async fn accept(server: Arc<HttpServer>, listener: HttpListener, remote: Option<
     }
 }
 
-fn handle_connection(server: &Arc<HttpServer>, incoming: IncomingConnection, caller: Caller) {
-    let peer = &caller.peer;
+async fn handle_connection(
+    server: &Arc<HttpServer>,
+    incoming: IncomingConnection,
+    peer: PeerAddress,
+    remote: Option<RemoteDatacenter>,
+) {
     let per_client_max = server.connections_per_client_max.get();
-    let permit = match server.connections.open(peer.key(), per_client_max) {
+    let permit = match server.connections.open(peer.key(), per_client_max).await {
         Ok(permit) => permit,
         Err(exceeded) => return reject_connection(server, incoming, exceeded),
     };
@@ -251,18 +264,24 @@ fn handle_connection(server: &Arc<HttpServer>, incoming: IncomingConnection, cal
     {
         debug!(%peer, %error, "could not set TCP_NODELAY");
     }
+
+    let confirmation = match server.endpoints {
+        Endpoints::All => permit.confirmation(),
+        Endpoints::HealthUrl => Confirmation::default(),
+    };
+    let caller = Caller { peer, remote, confirmation };
     let served: BoxFuture<'static, ()> = match incoming {
         IncomingConnection::Tcp(stream, None) => {
-            Box::pin(serve_connection(server.clone(), Box::new(stream), caller, permit))
+            Box::pin(serve_connection(server.clone(), Box::new(stream), caller))
         }
         IncomingConnection::Tcp(stream, Some(acceptor)) => {
-            Box::pin(serve_tls(server.clone(), stream, acceptor, caller, permit))
+            Box::pin(serve_tls(server.clone(), stream, acceptor, caller))
         }
         IncomingConnection::Unix(stream) => {
-            Box::pin(serve_connection(server.clone(), Box::new(stream), caller, permit))
+            Box::pin(serve_connection(server.clone(), Box::new(stream), caller))
         }
     };
-    server.tasks.spawn(server.woken.run(served));
+    server.tasks.spawn(server.woken.run(permit.run(served).boxed()));
 }
 
 fn reject_connection(
@@ -296,7 +315,6 @@ async fn serve_tls(
     stream: TcpStream,
     acceptor: HttpsAcceptor,
     caller: Caller,
-    permit: ConnectionPermit,
 ) {
     let shaken = tokio::select! {
         biased;
@@ -304,7 +322,7 @@ async fn serve_tls(
         () = server.agent.stopping().cancelled() => return,
     };
     match shaken {
-        Ok(Some(stream)) => serve_connection(server, Box::new(stream), caller, permit).await,
+        Ok(Some(stream)) => serve_connection(server, Box::new(stream), caller).await,
         Ok(None) => {}
         Err(error) => server.log_handshake_error(&caller.peer, &error),
     }
@@ -332,12 +350,7 @@ async fn tls_handshake(
 }
 
 /// Serves the requests of a TCP, TLS or Unix socket until the connection ends.
-async fn serve_connection(
-    server: Arc<HttpServer>,
-    stream: Box<dyn IoStream>,
-    caller: Caller,
-    _permit: ConnectionPermit,
-) {
+async fn serve_connection(server: Arc<HttpServer>, stream: Box<dyn IoStream>, caller: Caller) {
     let stream = StallTimeoutStream::new(stream, STALL_TIMEOUT);
     let activity = ConnectionActivity::new();
     let router = Arc::new(TowerToHyperService::new(server.router.clone()));
@@ -397,6 +410,7 @@ impl Service<Request<Body>> for ConnectionService {
         if let Some(Ok(host)) = authority {
             request.headers_mut().insert(header::HOST, host);
         }
+        self.caller.confirmation.confirm();
         let exchange = self.activity.begin();
         let router = self.router.clone();
         let caller = self.caller.clone();

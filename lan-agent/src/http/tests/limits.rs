@@ -13,7 +13,7 @@ use super::{
     fake::{FakeRpcClient, HttpFixture, TestHttpClient, found},
     meta,
 };
-use crate::http::tree_reads::TreeRead;
+use crate::http::{Endpoints, tree_reads::TreeRead};
 
 /// Sends bytes and then nothing more. Returns the response and the time until the agent closes the
 /// connection.
@@ -70,6 +70,36 @@ async fn connections_are_limited_in_total() {
     assert!(text.starts_with("HTTP/1.1 503 Service Unavailable\r\n"), "{text}");
     let (head, body) = text.split_once("\r\n\r\n").unwrap();
     assert!(head.contains(&format!("Content-Length: {}", body.len())), "{text}");
+}
+
+#[tokio::test]
+async fn silent_connections_do_not_block_the_api() {
+    let rig = HttpFixture::with(FakeRpcClient::answering(found(meta(1), "[]")), |config| {
+        config.connections_max = Some(4);
+    });
+    let mut silent = Vec::new();
+    for _ in 0..8 {
+        silent.push(TcpStream::connect(rig.addr).await.unwrap());
+    }
+    assert_eq!(rig.client.get("/v1/kv/a").await.status, 200);
+    assert_eq!(silent[0].read(&mut [0]).await.unwrap(), 0, "the oldest connection is closed");
+}
+
+#[tokio::test]
+async fn health_port_answers_although_used_connections_have_all_slots() {
+    let rig = HttpFixture::with(FakeRpcClient::answering(found(meta(1), "[]")), |config| {
+        config.endpoints = Endpoints::HealthUrl;
+        config.connections_max = Some(4);
+    });
+    let mut open = Vec::new();
+    for _ in 0..9 {
+        let mut stream = TcpStream::connect(rig.addr).await.unwrap();
+        stream.write_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 404");
+        open.push(stream);
+    }
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use host::metrics::count_overflow;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::warn;
@@ -14,7 +15,7 @@ const REJECTED_MAX: u32 = 10;
 
 const INTERVAL: Duration = Duration::from_secs(60);
 
-/// Maximum number of remembered clients. Further ones have no limit of their own.
+/// Maximum number of remembered clients. A further one displaces the one with the fewest rejections.
 const CLIENTS_MAX: usize = 4096;
 
 /// Counts rejected sign-ins. Clones share the counts.
@@ -40,7 +41,11 @@ impl SignInLimiter {
         clients.retain(|_, it| it.first.elapsed() < INTERVAL);
         let key = client.key();
         if clients.len() >= CLIENTS_MAX && !clients.contains_key(&key) {
-            return;
+            count_overflow("sign_in_clients");
+            let fewest = clients.iter().min_by_key(|(_, it)| (it.count, it.first));
+            if let Some(displaced) = fewest.map(|(key, _)| key.clone()) {
+                clients.remove(&displaced);
+            }
         }
         let first = Instant::now();
         let rejected = clients.entry(key).or_insert(Rejections { count: 0, first });
@@ -74,5 +79,23 @@ mod tests {
         assert_eq!(limiter.delay(&client), None);
         limiter.record(&client);
         assert_eq!(limiter.delay(&client), None, "a new interval has begun");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn full_table_still_limits_a_new_client() {
+        let limiter = SignInLimiter::default();
+        let peer =
+            |number: usize| PeerAddress::Addr((std::net::Ipv4Addr::from(number as u32), 1).into());
+        // Filled directly, because each recorded rejection reads the whole table.
+        let junk = (1..=CLIENTS_MAX)
+            .map(|number| (peer(number).key(), Rejections { count: 1, first: Instant::now() }));
+        limiter.0.lock().extend(junk);
+        advance(Duration::from_millis(1)).await;
+        for number in 1..=REJECTED_MAX as usize {
+            limiter.record(&peer(0));
+            limiter.record(&peer(CLIENTS_MAX + number));
+        }
+        assert!(limiter.delay(&peer(0)).is_some());
+        assert_eq!(limiter.0.lock().len(), CLIENTS_MAX);
     }
 }

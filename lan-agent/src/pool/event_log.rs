@@ -4,6 +4,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use api::rpc::event::UserEvent;
+use host::metrics::count_overflow;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -79,6 +80,7 @@ impl EventSubscription {
         let recent = self.changes.borrow_and_update();
         let oldest = recent.total - recent.events.len() as u64;
         if self.next < oldest && self.next > 0 {
+            count_overflow("events");
             warn!(events = oldest - self.next, "events skipped: they arrive too fast");
         }
         let number = self.next.max(oldest);

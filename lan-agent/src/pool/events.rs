@@ -7,6 +7,7 @@ use std::{future::pending, net::SocketAddr, time::Duration};
 
 use api::rpc::event::{EventError, UserEvent};
 use bytes::Bytes;
+use host::metrics::count_overflow;
 use tokio::{sync::broadcast, time::Instant};
 use topology::{
     gossip::{
@@ -97,6 +98,7 @@ impl PoolEvents {
             match relay.receiver.recv().await {
                 Ok(event) => return event,
                 Err(broadcast::error::RecvError::Lagged(events)) => {
+                    count_overflow("relayed_events");
                     warn!(events, "events not relayed to a LAN segment: they arrive too fast");
                 }
                 // Impossible, because this task has a sender.

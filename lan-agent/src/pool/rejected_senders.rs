@@ -5,6 +5,8 @@
 
 use std::{collections::HashMap, net::IpAddr, time::Duration};
 
+use host::metrics::count_overflow;
+
 use super::encryption::PacketError;
 
 /// How long packets of a sender must be rejected before this is logged.
@@ -13,7 +15,7 @@ const LOG_AFTER: Duration = Duration::from_secs(10);
 /// Minimum time between two messages about a sender. Senders that are silent for longer are forgotten.
 const LOG_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Maximum number of remembered senders. Others are not logged.
+/// Maximum number of remembered senders. A further one displaces the one that has been silent longest.
 const SENDERS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
@@ -33,7 +35,9 @@ impl RejectedSenders {
         if !self.0.contains_key(&from) {
             self.0.retain(|_, sender| now.saturating_sub(sender.last) < LOG_INTERVAL);
             if self.0.len() >= SENDERS_MAX {
-                return None;
+                count_overflow("rejected_gossip_senders");
+                let silent = self.0.iter().map(|(addr, sender)| (sender.last, *addr)).min();
+                self.0.remove(&silent?.1);
             }
         }
         let new = RejectedSender { last: now, next_log: now + LOG_AFTER, packets: 0 };
@@ -85,5 +89,16 @@ mod tests {
         assert_eq!(senders.0.len(), SENDERS_MAX);
         senders.count(IpAddr::from([10, 0, 1, 1]), LOG_INTERVAL);
         assert_eq!(senders.0.len(), 1, "silent ones are forgotten");
+    }
+
+    #[test]
+    fn full_table_still_logs_a_new_sender() {
+        let mut senders = RejectedSenders::default();
+        for number in 0..2 * SENDERS_MAX {
+            senders.count(IpAddr::from([10, 0, 0, number as u8]), Duration::ZERO);
+        }
+        let new = IpAddr::from([10, 0, 1, 1]);
+        assert_eq!(senders.count(new, LOG_AFTER), None);
+        assert_eq!(senders.count(new, 2 * LOG_AFTER), Some(2));
     }
 }

@@ -119,7 +119,10 @@ where
         let calls = self.calls.lock();
         match calls.get(key).filter(|it| it.current.is_running()) {
             Some(in_flight) => Some(in_flight.current.clone()),
-            None if calls.len() >= CALLS_MAX => None,
+            None if calls.len() >= CALLS_MAX => {
+                host::metrics::count_overflow("coalesced_requests");
+                None
+            }
             None => Some(self.start(calls, key, send)),
         }
     }

@@ -19,6 +19,7 @@ use api::{
     rpc::RpcError,
 };
 use arc_swap::ArcSwap;
+use host::metrics::count_overflow;
 use imbl::HashMap;
 
 use crate::servers::coalescer::{Coalescer, PendingCall};
@@ -148,7 +149,8 @@ impl TokenCache {
                 self.known.rcu(|all| {
                     let mut all = HashMap::clone(all);
                     if all.len() >= TOKENS_MAX && !all.contains_key(secret) {
-                        all = newest_half(&all);
+                        count_overflow("tokens");
+                        all = newest_half(&all, now_ms);
                     }
                     all.insert(secret.clone(), token.clone());
                     all
@@ -190,9 +192,15 @@ impl TokenCache {
     }
 }
 
-fn newest_half(all: &HashMap<Secret, Arc<CachedToken>>) -> HashMap<Secret, Arc<CachedToken>> {
+/// Returns the tokens that were resolved last. Expired ones only stay if there is room for them.
+fn newest_half(
+    all: &HashMap<Secret, Arc<CachedToken>>,
+    now_ms: u64,
+) -> HashMap<Secret, Arc<CachedToken>> {
     let mut tokens: Vec<_> = all.iter().collect();
-    tokens.sort_by_key(|(_, token)| std::cmp::Reverse(token.resolved_ms));
+    tokens.sort_by_key(|(_, token)| {
+        (token.authorizer.token().is_expired(now_ms), std::cmp::Reverse(token.resolved_ms))
+    });
     let newest = tokens.into_iter().take(TOKENS_MAX / 2);
     newest.map(|(secret, token)| (secret.clone(), token.clone())).collect()
 }
@@ -328,5 +336,24 @@ mod tests {
         let deleted = Err(RpcError::token_not_found());
         assert!(matches!(resolve(&cache, policy, TTL_MS, deleted).await, Err(RpcError::Denied(_))));
         assert_eq!(resolve(&cache, policy, TTL_MS, down()).await.unwrap(), "");
+    }
+
+    #[test]
+    fn expired_tokens_leave_first() {
+        let cached = |expires_ms: Option<u64>, resolved_ms: u64| {
+            let token = TokenInfo { accessor: "a".into(), expires_ms, is_local: false };
+            let authorizer =
+                Arc::new(Authorizer::unchecked(token, DefaultPolicy::Deny, String::new()));
+            Arc::new(CachedToken { authorizer, resolved_ms })
+        };
+        let expired = cached(Some(3), 2);
+        let mut all = HashMap::new();
+        all.insert(Secret::new("valid"), cached(None, 1));
+        for number in 0..2 * TOKENS_MAX {
+            all.insert(Secret::new(format!("expired-{number}")), expired.clone());
+        }
+        let left = newest_half(&all, 4);
+        assert_eq!(left.len(), TOKENS_MAX / 2);
+        assert!(left.contains_key(&Secret::new("valid")));
     }
 }

@@ -9,6 +9,7 @@ use api::{
     acl::Secret,
     rpc::{Answer, RpcError},
 };
+use host::metrics::count_overflow;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -42,6 +43,7 @@ impl TokenRecency {
             (Err(_), _) => return answer,
         };
         if known.len() >= TOKENS_MAX {
+            count_overflow("token_ages");
             let mut times: Vec<Instant> = known.values().map(|(time, _)| *time).collect();
             let median = *times.select_nth_unstable(TOKENS_MAX / 2).1;
             known.retain(|_, (time, _)| *time > median);

@@ -185,7 +185,9 @@ impl Agent {
             }
         })?;
         let before = leaves.remove(&key);
+        leaves.retain(|_, (leaf, _)| now < leaf.expires.0);
         if leaves.len() >= LEAVES_MAX {
+            host::metrics::count_overflow("leaf_certificates");
             let oldest = leaves.iter().min_by_key(|(_, (leaf, _))| leaf.index);
             let oldest = oldest.map(|(key, _)| key.clone());
             leaves.retain(|key, _| Some(key) != oldest.as_ref());

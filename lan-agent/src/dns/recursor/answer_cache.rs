@@ -9,6 +9,7 @@ use std::{
 };
 
 use hickory_proto::rr::{RData, Record};
+use host::metrics::count_overflow;
 use tokio::time::Instant;
 
 use super::RecursorQuestion;
@@ -63,7 +64,9 @@ impl RecursorCache {
         }
         while self.by_question.len() > ANSWERS_MAX {
             let Some(oldest) = self.insertion_order.pop_front() else { return };
-            self.by_question.remove(&oldest);
+            if self.by_question.remove(&oldest).is_some_and(|entry| now < entry.expires_at) {
+                count_overflow("recursor_answers");
+            }
         }
     }
 }

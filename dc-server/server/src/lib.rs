@@ -15,6 +15,7 @@
 //! context/      what all features need: datacenter, time, Raft, access, forwarding
 //! query/        reads of the state, in Consul's format; blocking queries
 //! metrics       the metrics of a server
+//! swept_map     a cache whose entries end with their subject
 //! ```
 
 pub mod acl;
@@ -26,3 +27,5 @@ pub mod federation;
 pub mod mesh;
 pub mod metrics;
 pub mod query;
+
+mod swept_map;

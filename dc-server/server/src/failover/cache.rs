@@ -1,5 +1,5 @@
 //! Cache of decisions, which say whose instances answer a lookup. A decision is valid until one of
-//! the versions that it depends on changes.
+//! the versions that it depends on changes. Decisions for services that no longer exist leave the cache.
 
 use std::{
     sync::{
@@ -15,7 +15,6 @@ use api::{
     failover_policy::{FAILOVER_INDEX_MAX, FAILOVER_INDEX_MIN},
     rpc::RpcError,
 };
-use host::cache_table::{CacheEntry, CacheTable};
 use state::{catalog::CatalogPart, view::CurrentState};
 use topology::{Datacenter, hash::hash};
 
@@ -26,13 +25,12 @@ use super::{
     subject::FailoverSubject,
     view::FederationView,
 };
-use crate::query::{self, StateVersion};
+use crate::{
+    query::{self, StateVersion},
+    swept_map::SweptMap,
+};
 
-/// Maximum number of cached decisions: several kinds of lookups for each of 20,000 services. Lookups of
-/// services that don't exist are cached too, so the cache must be limited.
-const DECISIONS_MAX: usize = 128 * 1024;
-
-/// Maximum size of all cached decisions, in bytes.
+/// Maximum size of all cached decisions, in bytes: several kinds of lookups for each of 20,000 services.
 const DECISIONS_LEN_MAX: usize = 128 * 1024 * 1024;
 
 /// The number of low bits of an answer's index that hold a hash of the targets that answer. They
@@ -44,15 +42,10 @@ const FINGERPRINT_BITS: u32 = 16;
 const RECORD_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) struct Decisions {
-    table: CacheTable<DecisionEntry>,
+    table: SweptMap<DecisionKey, Arc<CachedDecision>>,
     /// The [`CachedDecision::lineage`] for the next decision that replaces none in the cache, because its
     /// lookup is new or was evicted.
     next_lineage: AtomicU64,
-}
-
-struct DecisionEntry {
-    key: DecisionKey,
-    cached: Arc<CachedDecision>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -85,7 +78,7 @@ pub(super) struct CachedDecision {
 }
 
 /// The versions of all inputs of a decision except the catalogs. If one differs, the decision is outdated.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 struct RulesVersion {
     /// The sum of [`Failover::federation_versions`].
     federation: u64,
@@ -102,29 +95,8 @@ struct RulesVersion {
 
 impl Default for Decisions {
     fn default() -> Self {
-        let table = CacheTable::new(DECISIONS_MAX, DECISIONS_LEN_MAX);
+        let table = SweptMap::new("failover_decisions", DECISIONS_LEN_MAX);
         Self { table, next_lineage: AtomicU64::new(0) }
-    }
-}
-
-impl CacheEntry for DecisionEntry {
-    type Key<'a> = &'a DecisionKey;
-
-    fn key(&self) -> &DecisionKey {
-        &self.key
-    }
-
-    fn has_key(&self, key: &&DecisionKey) -> bool {
-        self.key == **key
-    }
-
-    fn size(&self) -> usize {
-        let CachedDecision { decision, versions, .. } = &*self.cached;
-        size_of::<(Self, CachedDecision)>()
-            + self.key.subject.text_len()
-            + size_of_val(&*decision.plan.targets)
-            + size_of_val(&*decision.candidates)
-            + size_of_val(&**versions)
     }
 }
 
@@ -139,6 +111,27 @@ impl CachedDecision {
     pub(super) fn version(&self) -> StateVersion {
         StateVersion { lineage: self.lineage, index: self.index }
     }
+
+    /// Returns the approximate size of its entry in the cache, in bytes.
+    fn size(&self, key: &DecisionKey) -> usize {
+        size_of::<(DecisionKey, Self)>()
+            + key.subject.text_len()
+            + size_of_val(&*self.decision.plan.targets)
+            + size_of_val(&*self.decision.candidates)
+            + size_of_val(&*self.versions)
+    }
+
+    /// Returns whether the lookup has matched instances, and its service and its prepared query still exist.
+    fn is_alive(&self, key: &DecisionKey, view: &FederationView) -> bool {
+        let has_rules = match &key.subject {
+            FailoverSubject::Service(_) => true,
+            FailoverSubject::Query { name, .. } => view.rules().queries().find(name).is_some(),
+        };
+        let Decision { plan, candidates, .. } = &self.decision;
+        has_rules
+            && candidates.iter().any(|candidate| candidate.status.count.total > 0)
+            && plan.targets.iter().any(|target| view.is_registered(&target.service))
+    }
 }
 
 impl Failover {
@@ -150,7 +143,7 @@ impl Failover {
         states: &mut RequestStates<'_>,
         key: &DecisionKey,
     ) -> Result<Option<Arc<CachedDecision>>, RpcError> {
-        let before = self.decisions.table.get(&key, |entry| Some(entry.cached.clone()));
+        let before = self.decisions.get(key);
         if let Some(cached) = before.as_ref().filter(|it| self.is_current(it, states, key)) {
             return Ok(Some(cached.clone()));
         }
@@ -160,7 +153,7 @@ impl Failover {
         let Some(decision) = decide(&view, &key.subject)? else { return Ok(None) };
         let cached =
             Arc::new(self.decisions.with_versions(&view, decision, rules, before.as_deref()));
-        self.decisions.table.insert(DecisionEntry { key: key.clone(), cached: cached.clone() });
+        self.decisions.insert(&view, key.clone(), cached.clone());
         Ok(Some(cached))
     }
 
@@ -226,6 +219,15 @@ impl Failover {
 }
 
 impl Decisions {
+    fn get(&self, key: &DecisionKey) -> Option<Arc<CachedDecision>> {
+        self.table.get(key, |cached| Some(cached.clone()))
+    }
+
+    fn insert(&self, view: &FederationView, key: DecisionKey, cached: Arc<CachedDecision>) {
+        let size = cached.size(&key);
+        self.table.insert(key, cached, size, |key, cached| cached.is_alive(key, view));
+    }
+
     /// Turns a decision into a cache entry, with the versions of the catalog parts that it has
     /// read. `before` is the previous entry for the same lookup. The new entry keeps the previous
     /// index if these versions, the targets with their shares, the treatment of checks and the
@@ -316,7 +318,10 @@ fn fingerprint(decision: &Decision, rules: &RulesVersion) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failover::fixture::{TestFederation, dc};
+    use crate::{
+        failover::fixture::{TestFederation, dc},
+        swept_map::UNSWEPT_BYTES,
+    };
 
     /// Returns the view of dc1, where `web` is answered by dc2, and the view after the loss of dc2.
     fn views() -> [FederationView; 2] {
@@ -338,9 +343,34 @@ mod tests {
         before: Option<&CachedDecision>,
     ) -> CachedDecision {
         let decision = decide(view, &FailoverSubject::service(&"web".into())).unwrap().unwrap();
-        let rules =
-            RulesVersion { federation: 0, rules: 0, records: [0; 2], drains: 0, observations: 0 };
-        decisions.with_versions(view, decision, rules, before)
+        decisions.with_versions(view, decision, RulesVersion::default(), before)
+    }
+
+    #[test]
+    fn decisions_for_former_services_leave_and_others_stay() {
+        let mut federation = TestFederation::new(2);
+        federation.register(2, "web", "a", 1, 0);
+        let view = federation.views().remove(0);
+        let mut earlier = TestFederation::new(2);
+        earlier.register(2, "former", "a", 1, 0);
+
+        let decisions = Decisions::default();
+        let key = |name: &str| DecisionKey {
+            remote_caller: None,
+            subject: FailoverSubject::service(&name.into()),
+        };
+        let cached = |view: &FederationView, name: &str| {
+            let decision = decide(view, &key(name).subject).unwrap().unwrap();
+            Arc::new(decisions.with_versions(view, decision, RulesVersion::default(), None))
+        };
+        let former = cached(&earlier.views()[0], "former");
+        decisions.insert(&view, key("web"), cached(&view, "web"));
+        for number in 0..3 * UNSWEPT_BYTES / former.size(&key("former")) {
+            decisions.insert(&view, key(&format!("former-{number}")), former.clone());
+        }
+
+        assert!(decisions.get(&key("web")).is_some());
+        assert!(decisions.table.bytes() <= UNSWEPT_BYTES);
     }
 
     #[test]

@@ -204,6 +204,12 @@ impl FederationView {
         self.datacenter(dc)?.state.as_deref()
     }
 
+    /// Returns whether a service has an instance in any datacenter, as far as this server knows.
+    pub(super) fn is_registered(&self, service: &Text) -> bool {
+        let mut states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
+        states.any(|state| state.catalog().instances(service).next().is_some())
+    }
+
     pub fn rules(&self) -> &CurrentState {
         &self.rules
     }

@@ -1,7 +1,7 @@
 //! Resolves the tokens of requests from the replicated state.
 //!
 //! The result for a token is remembered until its record or any policy or role changes: other tokens are
-//! created and deleted all the time. Reading it takes no lock.
+//! created and deleted all the time. The results for deleted tokens leave the cache.
 //! A token may permit different things in each datacenter: policies can be limited to some of them,
 //! and a local token is anonymous in all others. This also applies to the mirrors of other
 //! datacenters.
@@ -15,14 +15,17 @@ use api::{
     acl::{AclSettings, Authorizer, Resource, RuleSet, Secret, TokenInfo, TokenPermissions},
     rpc::{RpcError, acl::AclKind},
 };
-use arc_swap::ArcSwap;
 use certs::store::WallClock;
-use imbl::{HashMap, OrdMap};
 use state::view::{CurrentState, StateView};
 use topology::Datacenter;
 
-/// Maximum number of remembered tokens for each datacenter. Each one takes a few KiB.
-const TOKENS_MAX: usize = 16 * 1024;
+use crate::swept_map::SweptMap;
+
+/// Approximate size of what one token permits in one datacenter, in bytes.
+const TOKEN_LEN: usize = 2048;
+
+/// Maximum size of the cached results in bytes: enough for 16,000 tokens in six datacenters.
+const BYTES_MAX: usize = 256 * 1024 * 1024;
 
 #[derive(Debug)]
 pub struct AclEngine {
@@ -30,12 +33,11 @@ pub struct AclEngine {
     home: Datacenter,
     view: StateView,
     clock: WallClock,
-    resolved: ArcSwap<ResolvedTokens>,
+    /// The results for each token, by datacenter.
+    resolved: SweptMap<Secret, Vec<(Datacenter, Arc<ResolvedToken>)>>,
     /// Shared by all requests while access control is disabled.
     unrestricted: Arc<Authorizer>,
 }
-
-type ResolvedTokens = OrdMap<Datacenter, HashMap<Secret, Arc<ResolvedToken>>>;
 
 #[derive(Debug)]
 struct ResolvedToken {
@@ -64,7 +66,7 @@ impl AclEngine {
         view: StateView,
         clock: WallClock,
     ) -> Arc<Self> {
-        let resolved = ArcSwap::default();
+        let resolved = SweptMap::new("resolved_tokens", BYTES_MAX);
         let unrestricted = Authorizer::unrestricted();
         Arc::new(Self { settings, home, view, clock, resolved, unrestricted })
     }
@@ -84,8 +86,9 @@ impl AclEngine {
             return Some(self.unrestricted.clone());
         }
         let state = self.view.load();
-        let resolved = self.resolved.load();
-        let known = resolved.get(dc).and_then(|tokens| tokens.get(secret));
+        let known = self.resolved.get(secret, |results| {
+            results.iter().find(|(other, _)| other == dc).map(|(_, token)| token.clone())
+        });
         if let Some(known) = known.filter(|known| known.is_current(&state, secret)) {
             let token = known.authorizer.token();
             let is_valid = token.expires_ms.is_none() || !token.is_expired(self.now_ms());
@@ -97,8 +100,25 @@ impl AclEngine {
             version: RecordVersion::of(&state, secret),
             compared_at: AtomicU64::new(state.acl().index()),
         });
-        self.resolved.rcu(|all| with_token(all, dc, secret, &resolved));
+        self.cache(&state, secret, dc, resolved);
         Some(authorizer)
+    }
+
+    fn cache(
+        &self,
+        state: &CurrentState,
+        secret: &Secret,
+        dc: &Datacenter,
+        token: Arc<ResolvedToken>,
+    ) {
+        let mut results =
+            self.resolved.get(secret, |results| Some(results.clone())).unwrap_or_default();
+        results.retain(|(other, _)| other != dc);
+        results.push((dc.clone(), token));
+        let size = results.len() * TOKEN_LEN;
+        self.resolved.insert(secret.clone(), results, size, |secret, _| {
+            secret.is_empty() || state.acl().token(secret).is_some()
+        });
     }
 
     /// Returns the current Unix time in milliseconds; 0 if the clock is before 1970.
@@ -208,21 +228,6 @@ impl RecordVersion {
             anonymous: index_of(&Secret::default()),
         }
     }
-}
-
-fn with_token(
-    all: &ResolvedTokens,
-    dc: &Datacenter,
-    secret: &Secret,
-    token: &Arc<ResolvedToken>,
-) -> ResolvedTokens {
-    let mut all = all.clone();
-    let tokens = all.entry(dc.clone()).or_default();
-    if tokens.len() >= TOKENS_MAX {
-        tokens.clear();
-    }
-    tokens.insert(secret.clone(), token.clone());
-    all
 }
 
 #[cfg(test)]

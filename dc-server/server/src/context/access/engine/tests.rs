@@ -12,7 +12,10 @@ use time::OffsetDateTime;
 use tokio::time::{Instant, advance};
 
 use super::*;
-use crate::failover::forecast::{DatacenterForecast, ServiceForecast};
+use crate::{
+    failover::forecast::{DatacenterForecast, ServiceForecast},
+    swept_map::UNSWEPT_BYTES,
+};
 
 struct AclFixture {
     view: StateView,
@@ -167,4 +170,23 @@ async fn disabled_access_control_permits_everything() {
     assert_eq!(fixture.may_read("none", "dc1"), Some(true));
     let permissions = fixture.engine.permissions(&Secret::new("none"), &dc("dc1")).unwrap();
     assert!(Authorizer::from(permissions).allows_all(Resource::Acl, api::acl::Access::Write));
+}
+
+#[tokio::test(start_paused = true)]
+async fn deleted_tokens_leave_the_cache_and_others_stay() {
+    let fixture = AclFixture::start(true);
+    fixture.create_token("live", "p", |_| {});
+    let engine = &fixture.engine;
+    let secret = Secret::new("live");
+    let first = engine.authorizer(&secret, &dc("dc1")).unwrap();
+
+    let token = engine.resolved.get(&secret, |results| Some(results[0].1.clone())).unwrap();
+    let state = fixture.view.load();
+    for number in 0..3 * UNSWEPT_BYTES / TOKEN_LEN {
+        let deleted = Secret::new(format!("deleted-{number}").as_str());
+        engine.cache(&state, &deleted, &dc("dc1"), token.clone());
+    }
+
+    assert!(engine.resolved.bytes() <= UNSWEPT_BYTES);
+    assert!(Arc::ptr_eq(&first, &engine.authorizer(&secret, &dc("dc1")).unwrap()));
 }

@@ -16,6 +16,7 @@ use api::{
     catalog::{Text, fold},
     config_entry::ConfigEntries,
 };
+use host::metrics::count_overflow;
 use state::catalog::FoldedKey;
 use tokio::task::coop::consume_budget;
 use topology::Datacenter;
@@ -27,6 +28,9 @@ const RETENTION: Duration = Duration::from_secs(3600);
 /// Maximum number of logged changes of all services together. That is enough for the 20 steps of a drain of
 /// 800 services, and takes about 8 MB.
 const CHANGES_MAX: usize = 16_384;
+
+/// Maximum number of services without instances whose histories stay. Such a service may only be between two deployments.
+const UNREGISTERED_MAX: usize = 512;
 
 /// Maximum number of changes of one service in an answer, so that a flapping service does not make the answer
 /// large.
@@ -46,6 +50,8 @@ pub(super) struct ShareLog {
     /// One entry for each sample that has a successor: when it was replaced, and its service. The oldest
     /// entry comes first, and tells which sample to drop next.
     replaced: VecDeque<(Duration, FoldedKey)>,
+    /// The logged services that had no instance in any datacenter at their last sample.
+    unregistered: BTreeSet<FoldedKey>,
 }
 
 /// Collects the services whose decisions may have changed, and samples them.
@@ -96,7 +102,12 @@ impl ShareSampler {
                 || failover.share_log.lock().samples.contains_key(&service);
             if is_logged {
                 let sample = Sample::of(&view, &service);
-                failover.share_log.lock().record(service, sample, now);
+                let is_unregistered = sample.shares.is_empty() && !view.is_registered(&service);
+                let mut log = failover.share_log.lock();
+                log.record(service.clone(), sample, now);
+                if is_unregistered {
+                    log.mark_unregistered(service);
+                }
             }
         }
     }
@@ -131,6 +142,7 @@ impl ShareLog {
     }
 
     fn record(&mut self, service: FoldedKey, sample: Sample, now: Duration) {
+        self.unregistered.remove(&service);
         match self.samples.get_mut(&service) {
             None if sample.shares.is_empty() => {}
             None => drop(self.samples.insert(service, VecDeque::from([(now, sample)]))),
@@ -140,10 +152,33 @@ impl ShareLog {
                 self.replaced.push_back((now, service));
             }
         }
-        while self.replaced.len() > CHANGES_MAX
-            || self.replaced.front().is_some_and(|(at, _)| *at + RETENTION < now)
-        {
+
+        while self.replaced.front().is_some_and(|(at, _)| *at + RETENTION < now) {
             self.drop_oldest();
+        }
+        if self.replaced.len() > CHANGES_MAX {
+            self.drop_unregistered();
+        }
+        while self.replaced.len() > CHANGES_MAX {
+            count_overflow("share_log");
+            self.drop_oldest();
+        }
+    }
+
+    fn mark_unregistered(&mut self, service: FoldedKey) {
+        if self.samples.contains_key(&service) {
+            self.unregistered.insert(service);
+        }
+        if self.unregistered.len() > UNREGISTERED_MAX {
+            self.drop_unregistered();
+        }
+    }
+
+    fn drop_unregistered(&mut self) {
+        let services = std::mem::take(&mut self.unregistered);
+        if !services.is_empty() {
+            self.samples.retain(|service, _| !services.contains(service));
+            self.replaced.retain(|(_, service)| !services.contains(service));
         }
     }
 
@@ -227,6 +262,22 @@ mod tests {
         assert_eq!(seconds_of_changes(&log, "web", 3), [1]);
         assert!(seconds_of_changes(&log, "removed", 3).is_empty());
         assert_eq!(seconds_of_changes(&log, "flapping", 3).len(), ANSWERED_MAX);
+    }
+
+    #[test]
+    fn former_services_neither_stay_nor_shorten_other_histories() {
+        let mut log = ShareLog::default();
+        record(&mut log, "web", 100, 0);
+        record(&mut log, "web", 50, 1);
+        for number in 0..2 * CHANGES_MAX {
+            let service = format!("former-{number}");
+            record(&mut log, &service, 100, 2);
+            record(&mut log, &service, 0, 2);
+            log.mark_unregistered(service.into());
+        }
+        record(&mut log, "web", 25, 3);
+        assert_eq!(seconds_of_changes(&log, "web", 4), [0, 1, 3]);
+        assert!(log.samples.len() <= UNREGISTERED_MAX + 1);
     }
 
     #[test]

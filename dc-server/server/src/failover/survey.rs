@@ -15,11 +15,15 @@ use api::{
     failover_policy::{FailoverPolicy, ReturnMode},
     rpc::{Operation, operation::FederationScope},
 };
+use host::{blocking::in_place, metrics::count_overflow};
 use state::{ReplicatedState, catalog::FoldedKey, sizes::LookupScope};
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 
-use super::{progress::awaits_permission, requests::FailoverRequests, scope};
+use super::{
+    decision::decide, progress::awaits_permission, requests::FailoverRequests, scope,
+    view::FederationView,
+};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -78,17 +82,22 @@ impl FailoverRequests {
         for lookup in usage.lookups.iter().filter_map(|subject| subject.as_service()) {
             let scope = scope::of(lookup, state);
             if scope != LookupScope::default() {
-                let scopes = reported.entry(lookup.name.clone()).or_default();
-                if scopes.len() < SCOPES_MAX || scopes.contains_key(&scope) {
-                    scopes.insert(scope, now);
-                }
+                reported.entry(lookup.name.clone()).or_default().insert(scope, now);
             }
         }
 
-        reported.retain(|_, scopes| {
+        reported.retain(|service, scopes| {
             scopes.retain(|_, at| now < *at + SCOPE_GRACE);
-            !scopes.is_empty()
+            // The sizes of a service end with its last instance.
+            let has_policy = state.sizes().get(service).is_some()
+                || state.config_entries().resolver(service).is_some();
+            has_policy && !scopes.is_empty()
         });
+        let view = self.failover.view();
+        for (service, scopes) in reported.iter_mut().filter(|(_, all)| all.len() > SCOPES_MAX) {
+            // Filters may contain regular expressions.
+            in_place(|| limit_scopes(&view, service, scopes));
+        }
     }
 
     async fn remote_waits(&self, state: &ReplicatedState) -> BTreeSet<Text> {
@@ -129,6 +138,27 @@ impl super::Failover {
     }
 }
 
+/// Reduces the scopes of a service to [`SCOPES_MAX`]. Scopes with stored sizes stay, and scopes without instances leave first.
+fn limit_scopes(
+    view: &FederationView,
+    service: &FoldedKey,
+    scopes: &mut BTreeMap<LookupScope, Instant>,
+) {
+    let stored = view.sizes(service).map_or(&[][..], |sizes| &sizes.scopes);
+    let has_instances = |scope: &LookupScope| {
+        let decision = decide(view, &scope::subject(service, scope)).ok().flatten();
+        decision.is_some_and(|found| found.candidates.iter().any(|it| it.status.count.total > 0))
+    };
+    scopes.retain(|scope, _| stored.contains(scope) || has_instances(scope));
+
+    if scopes.len() > SCOPES_MAX {
+        count_overflow("failover_scopes");
+        let mut ranked = Vec::from_iter(std::mem::take(scopes));
+        ranked.sort_by_key(|(scope, _)| !stored.contains(scope));
+        scopes.extend(ranked.into_iter().take(SCOPES_MAX));
+    }
+}
+
 /// A new leader continues with the scopes of its predecessor.
 fn stored_scopes(state: &ReplicatedState) -> Reported {
     let now = Instant::now();
@@ -137,4 +167,29 @@ fn stored_scopes(state: &ReplicatedState) -> Reported {
     with_scopes
         .map(|(service, sizes)| (service.clone(), sizes.scopes.iter().map(entry).collect()))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use state::sizes::InstanceFilter;
+
+    use super::*;
+    use crate::failover::fixture::TestFederation;
+
+    fn tag(name: &str) -> LookupScope {
+        let filter = InstanceFilter { tags: vec![name.into()], ..InstanceFilter::default() };
+        LookupScope { subset: None, filter: Some(Box::new(filter)) }
+    }
+
+    #[test]
+    fn scopes_without_instances_make_room_for_others() {
+        let mut federation = TestFederation::new(2);
+        federation.register(1, "db", "primary", 1, 0);
+        let former = (0..2 * SCOPES_MAX).map(|number| tag(&format!("former-{number}")));
+        let all = former.chain([tag("primary")]);
+        let mut scopes = BTreeMap::from_iter(all.map(|scope| (scope, Instant::now())));
+
+        limit_scopes(&federation.views()[0], &"db".into(), &mut scopes);
+        assert_eq!(Vec::from_iter(scopes.into_keys()), [tag("primary")]);
+    }
 }

@@ -21,12 +21,16 @@ use api::{
     },
 };
 use arc_swap::ArcSwap;
+use host::metrics::count_overflow;
 use imbl::HashMap;
 
 use super::StateVersion;
 
 /// Maximum number of remembered answers. Each one takes a few hundred bytes.
 const ANSWERS_MAX: usize = 16 * 1024;
+
+/// The length of an empty list in JSON. Other formats need less.
+const EMPTY_LEN: usize = 2;
 
 /// What an answer is about.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -75,6 +79,8 @@ struct SeenAnswer {
     digest: u64,
     /// The index of its last change.
     index: u64,
+    /// Whether it has no records, like the answers about names that do not exist.
+    is_empty: bool,
 }
 
 impl VisibleChanges {
@@ -100,11 +106,12 @@ impl VisibleChanges {
         let digest = hasher.finish();
         let seen = seen.filter(|seen| seen.digest == digest);
         let index = seen.map_or(index, |seen| seen.index.min(index));
+        let answer = SeenAnswer { version, digest, index, is_empty: body.len() <= EMPTY_LEN };
         self.0.rcu(|all| {
             if all.len() >= ANSWERS_MAX && !all.contains_key(&key) {
-                HashMap::unit(key.clone(), SeenAnswer { version, digest, index })
+                make_room(all).update(key.clone(), answer)
             } else {
-                all.update(key.clone(), SeenAnswer { version, digest, index })
+                all.update(key.clone(), answer)
             }
         });
         index
@@ -140,6 +147,16 @@ impl VisibleChanges {
     }
 }
 
+/// Forgets the empty answers, or all answers if that frees less than a quarter of the table.
+fn make_room(all: &HashMap<AnswerKey, SeenAnswer>) -> HashMap<AnswerKey, SeenAnswer> {
+    let with_records = || all.iter().filter(|(_, seen)| !seen.is_empty);
+    if with_records().count() > ANSWERS_MAX / 4 * 3 {
+        count_overflow("visible_changes");
+        return HashMap::new();
+    }
+    with_records().map(|(key, seen)| (key.clone(), *seen)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -173,6 +190,20 @@ mod tests {
         assert_eq!(for_client(102, 101), 102);
         assert_eq!(index(103), 102);
         assert_eq!(for_client(104, 102), 102, "later queries wait");
+    }
+
+    #[test]
+    fn empty_answers_do_not_displace_others() {
+        let changes = VisibleChanges::default();
+        let index = |view: u64, at: u64, body: &str| {
+            changes.index(AnswerSubject::Coordinates, &[view], version(at), at, body.as_bytes())
+        };
+        assert_eq!(index(0, 5, "[1]"), 5);
+        for view in 1..=2 * ANSWERS_MAX as u64 {
+            index(view, 6, "[]");
+        }
+        assert_eq!(index(0, 7, "[1]"), 5);
+        assert!(changes.0.load().len() <= ANSWERS_MAX);
     }
 
     #[test]

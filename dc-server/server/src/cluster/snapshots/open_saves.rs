@@ -11,6 +11,7 @@ use std::{
 
 use api::rpc::{RpcError, snapshot::PART_LEN_AIM};
 use bytes::{Bytes, BytesMut};
+use host::metrics::count_overflow;
 use parking_lot::Mutex;
 use state::snapshot::SnapshotEncoder;
 use tokio::time::{Instant, sleep_until};
@@ -63,6 +64,7 @@ impl OpenSaves {
             table.saves.retain(|_, save| save.lock().source.is_some());
         }
         if table.saves.len() >= SAVES_MAX {
+            count_overflow("open_snapshots");
             let text =
                 format!("{SAVES_MAX} snapshots are being saved from this server: retry later");
             return Err(RpcError::Busy(text));

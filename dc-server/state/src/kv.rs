@@ -70,6 +70,10 @@ impl KvTable {
         self.reaped
     }
 
+    pub fn tombstone_count(&self) -> usize {
+        self.tombstones.len()
+    }
+
     pub fn len(&self) -> usize {
         self.entries.len()
     }

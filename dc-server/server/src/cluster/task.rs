@@ -14,11 +14,13 @@ use std::{
 
 use certs::link::{LinkEndpoint, LinkRequest, LinkTarget};
 use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
+use host::metrics::count_overflow;
 use lan_agent::pool::{JoinError, LanPool};
 use raft::{Raft, RaftError};
 use state::{
     ApplyResult, LogCommand, WriteOp,
-    tombstone_reaper::{GRANULARITY, TombstoneReaper},
+    requests::REQUESTS_MAX,
+    tombstone_reaper::{GRANULARITY, TOMBSTONES_MAX, TombstoneReaper},
 };
 use tokio::time::{Instant, timeout};
 use topology::{Datacenter, MemberStatus, NodeName, PoolMember};
@@ -283,8 +285,15 @@ impl LeaderTasks {
         }
         if self.last_reap.elapsed() >= GRANULARITY {
             self.last_reap = Instant::now();
+            if self.raft.state().requests().len() >= REQUESTS_MAX {
+                count_overflow("request_ids");
+            }
             let index = self.raft.state().kv().index();
-            if let Some(upto) = self.reaper.tick(self.start.elapsed(), index) {
+            let tombstones = self.raft.state().kv().tombstone_count();
+            if let Some(upto) = self.reaper.tick(self.start.elapsed(), index, tombstones) {
+                if tombstones > TOMBSTONES_MAX {
+                    count_overflow("tombstones");
+                }
                 let command = LogCommand::new(None, &WriteOp::ReapTombstones { upto });
                 let reap = async { self.raft.write(command).await.map(|_applied| ()) };
                 let _retry_later = attempt("reaping tombstones", reap).await;

@@ -151,6 +151,7 @@ impl MirrorPuller {
                 if !exists {
                     task.abort();
                     self.mirrors.close(dc);
+                    MirrorMetrics::remove(dc);
                     info!(%dc, "mirror removed, because the datacenter has left");
                 }
                 exists
@@ -434,13 +435,6 @@ impl MirrorTask {
     }
 }
 
-impl Drop for MirrorMetrics {
-    fn drop(&mut self) {
-        // A removed mirror must not report a growing age.
-        self.age.set(f64::NAN);
-    }
-}
-
 impl MirrorMetrics {
     fn resolve(dc: &Datacenter) -> Self {
         let series = MirrorSeries::resolve();
@@ -449,6 +443,16 @@ impl MirrorMetrics {
             batches: series.batches.with([dc.as_str()]),
             bytes: series.bytes.with([dc.as_str()]),
             failures: series.failures.with([dc.as_str()]),
+        }
+    }
+
+    fn remove(dc: &Datacenter) {
+        let MirrorSeries { age, batches, bytes, failures } = MirrorSeries::resolve();
+        // statsd keeps the last value of a gauge, which must not look like the age of a mirror.
+        age.with([dc.as_str()]).set(f64::NAN);
+        age.remove([dc.as_str()]);
+        for counter in [batches, bytes, failures] {
+            counter.remove([dc.as_str()]);
         }
     }
 }

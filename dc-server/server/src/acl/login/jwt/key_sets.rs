@@ -3,6 +3,7 @@
 //! Keys are cached for some minutes, so that most logins need no request. A token that no cached key
 //! verifies causes a new request, but not more often than every [`REFRESH_INTERVAL`]: anyone can
 //! send invalid tokens. Logins that need the same keys at the same time share one request.
+//! A failed request also answers the logins of the next [`RETRY_INTERVAL`], so that they do not overload the issuer.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,6 +12,7 @@ use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
 };
+use host::metrics::count_overflow;
 use lan_agent::checks::{JsonClient, JsonRequest};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -23,6 +25,9 @@ pub(super) const KEYS_AGE_MAX: Duration = Duration::from_secs(5 * 60);
 
 /// Least time between requests to an issuer that are caused by invalid tokens.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Least time between a request that has failed and the next one.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Time limit for getting keys, independent of the logins that wait for them.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -86,7 +91,7 @@ impl KeySets {
         let (requested_at, fetch) = {
             let mut cached = self.cached.lock();
             if cached.len() >= SOURCES_MAX && !cached.contains_key(source) {
-                cached.clear();
+                evict_oldest(&mut cached);
             }
             let cached = cached.entry(source.clone()).or_default();
             match &cached.latest {
@@ -108,24 +113,37 @@ impl KeySets {
 }
 
 impl CachedKeySet {
-    /// Returns the request that is running, or sends a new one.
+    /// Returns the request that is running or has just failed, or sends a new one.
     fn current_fetch(
         &mut self,
         source: &KeySetSource,
         proxies: &ForwardProxies,
     ) -> (Instant, Fetch) {
-        // A request only makes progress while a login waits for it.
-        let is_running = |(sent_at, fetch): &(Instant, Fetch)| {
-            fetch.peek().is_none() && sent_at.elapsed() < FETCH_TIMEOUT
+        let is_current = |(sent_at, fetch): &(Instant, Fetch)| match fetch.peek() {
+            // A request only makes progress while a login waits for it.
+            None => sent_at.elapsed() < FETCH_TIMEOUT,
+            Some(Err(_)) => sent_at.elapsed() < RETRY_INTERVAL,
+            Some(Ok(_)) => false,
         };
         match &self.fetch {
-            Some(fetch) if is_running(fetch) => fetch.clone(),
+            Some(fetch) if is_current(fetch) => fetch.clone(),
             _ => {
                 let fetch =
                     (Instant::now(), fetch(source.clone(), proxies.clone()).boxed().shared());
                 self.fetch.insert(fetch).clone()
             }
         }
+    }
+}
+
+/// Removes a source that has never returned keys, or else the source with the oldest keys.
+fn evict_oldest(cached: &mut BTreeMap<KeySetSource, CachedKeySet>) {
+    let requested_at = |set: &CachedKeySet| set.latest.as_ref().map(|(at, _)| *at);
+    let oldest = cached.iter().map(|(source, set)| (requested_at(set), source)).min();
+    let Some((time, source)) = oldest.map(|(time, source)| (time, source.clone())) else { return };
+    cached.remove(&source);
+    if time.is_some_and(|time| time.elapsed() < KEYS_AGE_MAX) {
+        count_overflow("jwt_key_sets");
     }
 }
 
@@ -167,5 +185,31 @@ async fn get(
     match response.status {
         200..300 => Ok(response.document),
         status => Err(format!("{document}: status {status}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn source(number: usize) -> KeySetSource {
+        KeySetSource {
+            location: KeySetLocation::Url(number.to_string()),
+            authorities: String::new(),
+        }
+    }
+
+    #[test]
+    fn sources_without_keys_are_evicted_first() {
+        let working =
+            CachedKeySet { latest: Some((Instant::now(), Vec::new().into())), fetch: None };
+        let mut cached = BTreeMap::from([(source(0), working)]);
+        for number in 1..=2 * SOURCES_MAX {
+            if cached.len() >= SOURCES_MAX {
+                evict_oldest(&mut cached);
+            }
+            cached.insert(source(number), CachedKeySet::default());
+        }
+        assert_eq!((cached.len(), cached.contains_key(&source(0))), (SOURCES_MAX, true));
     }
 }

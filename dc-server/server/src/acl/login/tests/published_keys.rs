@@ -72,6 +72,26 @@ async fn simultaneous_logins_share_a_request() {
 }
 
 #[tokio::test]
+async fn a_failing_issuer_is_only_asked_again_after_a_pause() {
+    let server = MockServer::start(|_| (503, String::new())).await;
+    let config = json!({ "JWKSURL": server.url, "JWKSCACert": server.authority });
+    let method = method("jwt", config).unwrap();
+    let key_sets = KeySets::default();
+    let token = sign(&TestKey::ec(), "a");
+    for _ in 0..10 {
+        let error = verify_token(&method, &token, &key_sets).await.unwrap_err();
+        assert!(error.to_string().ends_with("key document: status 503"), "{error}");
+    }
+    assert_eq!(server.requests().len(), 1);
+
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(6)).await;
+    tokio::time::resume();
+    verify_token(&method, &token, &key_sets).await.unwrap_err();
+    assert_eq!(server.requests().len(), 2);
+}
+
+#[tokio::test]
 async fn keys_are_found_by_discovery() {
     let key = TestKey::ec();
     let published = json!({ "keys": [key.jwk("a")] }).to_string();

@@ -227,6 +227,22 @@ fn only_the_latest_deletions_are_remembered() {
 }
 
 #[test]
+fn the_replicated_table_stops_growing_with_its_deletions() {
+    let mut table = ConfigEntryTable::default();
+    // All names and times have the same length.
+    let lens = [100_000, 200_000].map(|first: u64| {
+        let mut changes = RecordChanges::default();
+        for number in first..=first + DELETIONS_MAX as u64 {
+            let name = format!("s{number}");
+            changes.delete("service-resolver".into(), name.into(), ChangeTime::at(number));
+        }
+        table.replicate(first, &changes, &mut Vec::new());
+        table.encode().len()
+    });
+    assert_eq!(lens[0], lens[1]);
+}
+
+#[test]
 fn an_entry_beyond_the_capacity_is_refused_unless_it_replaces_one() {
     let mut table = ConfigEntryTable::default();
     let large = |name: &str, len: usize| {

@@ -561,6 +561,15 @@ COMPARISONS = (
         tables=[PrintedTable("envoy", "proxies at one server")],
         settings={"PROXIES": "10"},
     ),
+    Comparison(
+        name="endurance",
+        description="whether memory, disk, descriptors and metrics level off during a million operations",
+        minutes=15,
+        programs=[],
+        steps=[Step("endurance.py", [])],
+        tables=[PrintedTable("endurance", "process")],
+        settings={"OPERATIONS": "6000"},
+    ),
 )
 
 

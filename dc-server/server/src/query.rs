@@ -54,6 +54,7 @@ pub use lookup::{
     served, service_parts,
 };
 pub use mesh::intention_by_id;
+pub(crate) use mesh::intentions_to;
 pub use reads::{ResponseHead, head, hides_changes, topics, version};
 pub use stored_records::{acl_index, query_permission};
 pub use validation::{check, check_lookup, check_room};

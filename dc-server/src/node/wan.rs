@@ -146,7 +146,9 @@ pub(super) fn tasks(
     let dispatch = &server.dispatch;
     let mut tasks = Vec::<BackgroundTask>::new();
     let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
-    tasks.push(Box::pin(SignalRecorder::new(dispatch.failover.clone()).run()));
+    let signals = SignalRecorder::new(dispatch.failover.clone(), config.mesh.default_intention);
+    tasks.push(Box::pin(signals.run()));
+    tasks.push(Box::pin(dispatch.failover.clone().prune_usage()));
     tasks.push(Box::pin(dispatch.failover.clone().run_survey()));
     if let Some(federation) = server.federation.clone() {
         let coordinator = DrainCoordinator {

@@ -23,15 +23,19 @@ pub struct CallerLimit {
     pub path: Option<PathFailure>,
     #[serde(rename = "e", skip_serializing_if = "Option::is_none")]
     pub errors: Option<ErrorMove>,
+    /// The last confirmed error rate, until reports show a recovery. It limits no lookups, but keeps a new leader from
+    /// taking its lack of reports for success. Earlier versions drop it.
+    #[serde(rename = "f", skip_serializing_if = "Option::is_none")]
+    pub failed_percent: Option<u8>,
 }
 
-/// All agents that check a path have failed to connect.
+/// Agents that check a path have failed to connect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathFailure {
     /// An address and its error.
     #[serde(rename = "e")]
     pub error: Text,
-    /// At least one.
+    /// The agents that have failed, if all have. Empty if some callers can connect; `error` then names the others.
     #[serde(rename = "a")]
     pub agents: Vec<Text>,
 }
@@ -101,7 +105,9 @@ impl CallerLimitTable {
     pub(super) fn update(&mut self, changes: Vec<LimitChange>) -> bool {
         let mut is_complete = true;
         for LimitChange { key, before, after } in changes {
-            if self.get(&key).cloned().unwrap_or_default() != before {
+            // A server may have lost `failed_percent` while it ran an earlier version, so that field is not compared.
+            let known = self.get(&key).cloned().unwrap_or_default();
+            if (known.path, known.errors) != (before.path, before.errors) {
                 is_complete = false;
             } else if after == CallerLimit::default() {
                 self.limits.remove(&key);
@@ -133,8 +139,10 @@ mod tests {
     #[test]
     fn a_step_does_not_overwrite_what_an_operator_has_written_meanwhile() {
         let key: LimitKey = ("web".into(), "dc1".parse().unwrap());
-        let limit =
-            |percent, stage| CallerLimit { path: None, errors: Some(ErrorMove { percent, stage }) };
+        let limit = |percent, stage| CallerLimit {
+            errors: Some(ErrorMove { percent, stage }),
+            ..CallerLimit::default()
+        };
         let change = |before, after| vec![LimitChange { key: key.clone(), before, after }];
         let moving = limit(75, MoveStage::Moving);
         let ended = limit(100, MoveStage::Ended);

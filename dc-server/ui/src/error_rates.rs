@@ -57,6 +57,7 @@ fn row(cx: &Context<'_>, rate: &ErrorRate) -> Markup {
             td data-name="Errors" {
                 @if rate.requests > 0 { (badge(class, &format!("{:.1} %", rate.percent()))) }
                 @if let Some(action) = &rate.action { " " (action) }
+                @if let Some(gap) = &rate.not_checked { " Not checked: " (gap) }
             }
             td data-name="Latency" { @if let Some(latency) = rate.latency_ms { (latency) " ms" } }
         }

@@ -43,6 +43,9 @@ pub struct ErrorRate {
     /// What the policy does about the errors.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub action: Option<String>,
+    /// The failures that the reporting proxies cannot see.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_checked: Option<String>,
 }
 
 impl ErrorRate {

@@ -106,12 +106,18 @@ pub struct Traffic {
     /// New connections or HTTP requests per second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate: Option<f64>,
-    /// The requests since the last report.
+    /// The requests that have ended since the last report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requests: Option<u64>,
     /// How many of these requests have failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub errors: Option<u64>,
+    /// How many of these requests the caller has given up before a response began. They are not among the errors.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cancelled: Option<u64>,
+    /// Whether some of these requests are connections whose responses the proxy cannot see.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub connections_only: Option<bool>,
     /// Mean time until a response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency_ms: Option<f64>,

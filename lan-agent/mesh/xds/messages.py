@@ -18,6 +18,7 @@ MODULES = f"""config.cluster.v3.cluster config.listener.v3.listener service.disc
 extensions.filters.http.rbac.v3.rbac extensions.filters.http.router.v3.router
 extensions.filters.listener.tls_inspector.v3.tls_inspector extensions.retry.host.previous_hosts.v3.previous_hosts
 extensions.access_loggers.file.v3.file extensions.access_loggers.stream.v3.stream
+extensions.access_loggers.grpc.v3.als service.accesslog.v3.als
 extensions.retry.priority.previous_priorities.v3.previous_priorities_config
 extensions.transport_sockets.tls.v3.tls extensions.upstreams.http.v3.http_protocol_options"""
 
@@ -37,6 +38,22 @@ envoy.type.matcher.v3
   PathMatcher: path
   RegexMatcher: regex
   StringMatcher: exact prefix suffix safe_regex contains ignore_case
+envoy.type.metadata.v3
+  HostMetadata=MetadataKind.Host:
+  MetadataKey: key path
+  MetadataKind: host
+  PathSegment=MetadataKey.PathSegment: key
+envoy.type.tracing.v3
+  CustomTag: tag metadata
+  MetadataTag=CustomTag.Metadata: kind metadata_key
+envoy.data.accesslog.v3
+  AccessLogCommon: upstream_local_address upstream_cluster custom_tags
+  TcpLogEntry=TCPAccessLogEntry: common_properties
+envoy.service.accesslog.v3
+  LogIdentifier=StreamAccessLogsMessage.Identifier: node log_name
+  StreamAccessLogsMessage: identifier tcp_logs
+  StreamAccessLogsResponse:
+  TcpLogEntries=StreamAccessLogsMessage.TCPAccessLogEntries: log_entry
 envoy.service.discovery.v3
   DeltaDiscoveryRequest: node type_url resource_names_subscribe resource_names_unsubscribe initial_resource_versions response_nonce error_detail
   DeltaDiscoveryResponse: resources type_url removed_resources nonce
@@ -52,6 +69,8 @@ envoy.config.core.v3
   ConfigSource: ads resource_api_version
   DataSource: filename inline_string
   EnvoyInternalAddress: server_listener_name endpoint_id
+  EnvoyGrpc=GrpcService.EnvoyGrpc: cluster_name
+  GrpcService: envoy_grpc initial_metadata
   HeaderAppendAction=HeaderValueOption.HeaderAppendAction: APPEND_IF_EXISTS_OR_ADD OVERWRITE_IF_EXISTS_OR_ADD
   HeaderValue: key value
   HeaderValueOption: header append_action keep_empty_value
@@ -60,17 +79,20 @@ envoy.config.core.v3
   Http1ProtocolOptions: accept_http_10 default_host_for_http_10
   SubstitutionFormatString: json_format text_format_source
   Http2ProtocolOptions:
-  Locality: region zone
+  Locality: region zone sub_zone
   Metadata: filter_metadata
   Node: id metadata
   Pipe: path mode
+  RuntimeUInt32: runtime_key
   SocketAddress: address port_value ipv4_compat
   TrafficDirection: UNSPECIFIED INBOUND OUTBOUND
   TransportSocket: name typed_config
 envoy.config.accesslog.v3
   AccessLog: name filter typed_config
-  AccessLogFilter: response_flag_filter
+  AccessLogFilter: status_code_filter response_flag_filter
+  ComparisonFilter: value
   ResponseFlagFilter: flags
+  StatusCodeFilter: comparison
 envoy.config.cluster.v3
   CircuitBreakers: thresholds
   Cluster: transport_socket_matches name type eds_cluster_config connect_timeout lb_policy load_assignment circuit_breakers typed_extension_protocol_options outlier_detection ring_hash_lb_config least_request_lb_config common_lb_config transport_socket
@@ -91,7 +113,7 @@ envoy.config.endpoint.v3
   HostEndpoint=Endpoint: address hostname
   LbEndpoint: endpoint metadata load_balancing_weight
   LocalityLbEndpoints: locality lb_endpoints load_balancing_weight priority
-  UpstreamLocalityStats: locality total_requests_in_progress total_error_requests total_issued_requests
+  UpstreamLocalityStats: locality total_successful_requests total_requests_in_progress total_error_requests total_issued_requests
 envoy.config.listener.v3
   ConnectionBalanceConfig=Listener.ConnectionBalanceConfig: exact_balance
   ExactBalance=Listener.ConnectionBalanceConfig.ExactBalance:
@@ -146,9 +168,11 @@ envoy.extensions
   PreviousHostsPredicate=retry.host.previous_hosts.v3.PreviousHostsPredicate:
   PreviousPriorities=retry.priority.previous_priorities.v3.PreviousPrioritiesConfig: update_frequency
   FileAccessLog=access_loggers.file.v3.FileAccessLog: path log_format
+  GrpcLogConfig=access_loggers.grpc.v3.CommonGrpcAccessLogConfig: log_name grpc_service transport_api_version custom_tags
+  TcpGrpcAccessLog=access_loggers.grpc.v3.TcpGrpcAccessLogConfig: common_config
   StderrAccessLog=access_loggers.stream.v3.StderrAccessLog: log_format
   StdoutAccessLog=access_loggers.stream.v3.StdoutAccessLog: log_format
-  Router=filters.http.router.v3.Router:
+  Router=filters.http.router.v3.Router: upstream_log
   TlsInspector=filters.listener.tls_inspector.v3.TlsInspector:
 envoy.extensions.transport_sockets.tls.v3
   CertificateValidationContext: trusted_ca match_typed_subject_alt_names

@@ -15,7 +15,7 @@ use api::{
     rpc::{
         Answer, AnswerOutcome, Operation, RecordRead,
         acl::Confidential,
-        mesh::{CaChange, MeshRead, RequestCounts, Traffic, TrafficReport},
+        mesh::{CaChange, MeshRead, ReportCoverage, RequestCounts, Traffic, TrafficReport},
     },
 };
 use serde_json::Value;
@@ -35,9 +35,9 @@ const USAGE_LEN_MAX: usize = 64 * 1024;
 const REPORT_SECONDS: f64 = 5.0;
 
 const USAGE_FIELDS: [&str; 4] = ["Proxy", "Service", "Inbound", "Upstreams"];
-const TRAFFIC_FIELDS: [&str; 5] = ["OpenConnections", "Rate", "Requests", "Errors", "LatencyMs"];
-const UPSTREAM_FIELDS: [&str; 7] =
-    ["Datacenter", "Service", "OpenConnections", "Rate", "Requests", "Errors", "LatencyMs"];
+const COUNT_FIELDS: [&str; 4] = ["OpenConnections", "Requests", "Errors", "Cancelled"];
+const TRAFFIC_FIELDS: [&str; 3] = ["Rate", "LatencyMs", "ConnectionsOnly"];
+const UPSTREAM_FIELDS: [&str; 2] = ["Datacenter", "Service"];
 
 const FIXED_LIMIT: &str = "The limit is not configurable.";
 
@@ -97,8 +97,8 @@ fn parse_report(
     body: &str,
     ignored: &IgnoredFields,
 ) -> Result<TrafficReport, RequestError> {
-    let report: UsageReport = serde_json::from_str(body).map_err(decode_error)?;
     check_fields(&serde_json::from_str(body).map_err(decode_error)?, ignored)?;
+    let report: UsageReport = serde_json::from_str(body).map_err(decode_error)?;
     let mut upstreams = Vec::new();
     for upstream in report.upstreams {
         upstreams.push((upstream.datacenter, upstream.service.into(), traffic(&upstream.traffic)?));
@@ -112,17 +112,44 @@ fn parse_report(
 /// Adds unknown fields to `ignored`. Rejects those without which a report would count as one without errors, such as
 /// `Error` instead of `Errors`.
 fn check_fields(report: &Value, ignored: &IgnoredFields) -> Result<(), FieldError> {
-    let upstreams = report["Upstreams"].as_array().into_iter().flatten();
-    let objects = upstreams.map(|upstream| (upstream, &UPSTREAM_FIELDS[..]));
-    let objects =
-        objects.chain([(report, &USAGE_FIELDS[..]), (&report["Inbound"], &TRAFFIC_FIELDS)]);
-    for (object, known) in objects {
+    let add_unknown = |object: &Value, known: &[&str]| {
         let fields = object.as_object().into_iter().flatten();
         for (name, value) in fields.filter(|(name, _)| !known.contains(&name.as_str())) {
             ignored.add(Place::Body, name, value, known.iter().copied());
         }
+    };
+    add_unknown(report, &USAGE_FIELDS);
+
+    let inbound_fields = [&COUNT_FIELDS[..], &TRAFFIC_FIELDS].concat();
+    let upstream_fields = [&inbound_fields[..], &UPSTREAM_FIELDS].concat();
+    let upstreams = report["Upstreams"].as_array().into_iter().flatten();
+    let upstreams = upstreams.map(|upstream| (upstream, &upstream_fields));
+    for (traffic, known) in upstreams.chain([(&report["Inbound"], &inbound_fields)]) {
+        add_unknown(traffic, known);
+        check_counts(traffic)?;
     }
     ignored.guard(&["inbound", "upstreams", "requests", "errors"], &Value::Null)
+}
+
+/// Rejects counts that are not whole numbers, and errors under another name, such as `Failures`.
+fn check_counts(traffic: &Value) -> Result<(), FieldError> {
+    for (name, value) in traffic.as_object().into_iter().flatten() {
+        if COUNT_FIELDS.contains(&name.as_str()) && !(value.is_u64() || value.is_null()) {
+            return Err(FieldError::new(format!(
+                "{name} must be a whole number from 0, without a decimal point or quotes"
+            )));
+        }
+
+        let lowercase = name.to_ascii_lowercase();
+        let means_errors = lowercase.contains("fail") || lowercase.contains("err");
+        if means_errors && traffic["Errors"].is_null() && value.as_f64().is_some_and(|it| it > 0.0)
+        {
+            return Err(FieldError::new(format!(
+                "json: unknown field {name:?}: report the number of failed requests as \"Errors\""
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Reads from the authority, and creates it if it does not exist.
@@ -148,13 +175,25 @@ fn traffic(reported: &mesh::Traffic) -> Result<Traffic, RequestError> {
             "Errors ({errors}) exceeds Requests ({requests}): count failed requests in both"
         )));
     }
-    let timed = if reported.latency_ms.is_some() { requests } else { 0 };
+    let cancelled = reported.cancelled.unwrap_or_default();
+    if cancelled > requests - errors {
+        return Err(RequestError::bad_request(format!(
+            "Errors ({errors}) and Cancelled ({cancelled}) exceed Requests ({requests}): count each request in Requests, and \
+             in at most one of the other two"
+        )));
+    }
+    let coverage = match reported.connections_only {
+        Some(true) => ReportCoverage::Connections,
+        Some(false) | None => ReportCoverage::Responses,
+    };
+
+    let timed = if reported.latency_ms.is_some() { requests - cancelled } else { 0 };
     let wait_us = (reported.latency_ms.unwrap_or_default() * 1000.0 * timed as f64) as u64;
     let rate = reported.rate.unwrap_or(requests as f64 / REPORT_SECONDS);
     Ok(Traffic {
         open_connections: reported.open_connections.unwrap_or_default(),
         per_minute: (rate * 60.0).round() as u64,
-        counts: RequestCounts { requests, errors, timed, wait_us },
+        counts: RequestCounts { requests, errors, cancelled, coverage, timed, wait_us },
     })
 }
 
@@ -181,6 +220,9 @@ mod tests {
             (r#""Inbound":{"requests":1}"#, "Requests"),
             (r#""Upstreams":[{"Service":"db","Datacenter":"dc2","Error":1}]"#, "Errors"),
             (r#""Errors":1"#, "no effect in this place"),
+            (r#""Inbound":{"Requests":9,"Failures":5}"#, "failed requests as"),
+            (r#""Inbound":{"Requests":200.0}"#, "Requests must be a whole number"),
+            (r#""Inbound":{"Requests":9,"Errors":5,"Cancelled":5}"#, "exceed Requests"),
         ] {
             let error = format!("{:?}", parse(fields).unwrap_err());
             assert!(error.contains(advice), "{error}");

@@ -253,7 +253,10 @@ impl NodeStart {
             schedule: None,
         };
         tokio::spawn(coordinator.run());
-        tokio::spawn(SignalRecorder::new(dispatch.failover.clone()).run());
+        tokio::spawn(
+            SignalRecorder::new(dispatch.failover.clone(), api::acl::DefaultPolicy::Allow).run(),
+        );
+        tokio::spawn(dispatch.failover.clone().prune_usage());
         tokio::spawn(dispatch.failover.clone().run_survey());
         tokio::spawn(dispatch.context.clone().exchange_actions());
         let (context, client) = parts();

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
     catalog::{
-        AnswerFormat, CatalogLookup, CatalogService, LookupSubject, Registration, Selection,
+        AnswerFormat, CatalogLookup, CatalogService, LookupSubject, Registration, Selection, Text,
     },
     failover_policy::{DatacenterPreference, ErrorResponse, FailoverPolicy},
     rpc::{
@@ -19,6 +19,7 @@ use api::{
 };
 use serde_json::Value;
 use tests::simulated_cluster::SimulatedCluster;
+use topology::Datacenter;
 
 use super::failover::datacenter_name;
 
@@ -108,13 +109,24 @@ impl Federation {
                     ));
                 }
             }
-            let node = "host1".into();
-            let proxy = "proxy".into();
-            let service = "caller".into();
-            let report =
-                TrafficReport { node, proxy, service, inbound: Traffic::default(), upstreams };
-            self.ask(0, Operation::ReportTraffic(report));
+            self.report(upstreams);
         }
+    }
+
+    fn report(&mut self, upstreams: Vec<(Datacenter, Text, Traffic)>) {
+        let node = "host1".into();
+        let proxy = "proxy".into();
+        let service = "caller".into();
+        let report = TrafficReport { node, proxy, service, inbound: Traffic::default(), upstreams };
+        self.ask(0, Operation::ReportTraffic(report));
+    }
+
+    fn timeline(&mut self) -> String {
+        self.ask(
+            0,
+            Operation::FederationTimeline { about: None, scope: FederationScope::Federation },
+        )
+        .to_string()
     }
 
     fn check_paths(&mut self, agent: usize) {
@@ -185,13 +197,16 @@ fn lookups_avoid_a_path_that_all_agents_fail_to_use() {
             "callers in dc1, dc2 and dc3 can reach",
         );
         federation.blocked = vec![true, false];
-        federation.run(8);
+        federation.run(12);
         let readiness = federation.readiness();
-        assert_eq!(readiness["Ready"], "yes", "one agent is broken: {readiness}");
+        assert_contains(
+            &readiness,
+            "from agent0, although agent1 can connect; lookups still use the path",
+        );
         assert_contains(&readiness["NotChecked"], "callers in dc2 and dc3 can reach");
 
         federation.blocked = vec![true, true];
-        federation.run(6);
+        federation.run(8);
         let readiness = federation.readiness();
         assert_eq!(readiness["Ready"], "no");
         assert_contains(&readiness, "callers in dc1 cannot reach its instances in dc2: 10.99.1.");
@@ -279,6 +294,32 @@ fn errors_move_half_of_the_services_until_they_end_or_an_operator_objects() {
         assert_eq!(federation.shares("web"), [5, 95, 0], "the hold-down time applies");
         federation.run(6);
         assert_eq!((federation.shares("web"), federation.actions()), (LOCAL, String::new()));
+    }
+}
+
+#[test]
+fn a_move_outlasts_a_restart_with_few_reports_and_ends_with_an_event_without_any() {
+    for seed in seeds::of(0..1) {
+        let mut federation = Federation::start(seed, &["web"], ErrorResponse::Move);
+        federation.errors[0] = 100;
+        federation.run(6);
+        federation.cluster.crash(0);
+        federation.cluster.start(0);
+        federation.cluster.run(3 * ROUND);
+        for _ in 0..3 {
+            let counts = RequestCounts { requests: 1, errors: 1, ..RequestCounts::default() };
+            federation.report(vec![(
+                datacenter_name(0),
+                "web".into(),
+                Traffic { counts, ..Traffic::default() },
+            )]);
+            federation.cluster.run(10 * ROUND);
+            assert_eq!(federation.shares("web"), [5, 95, 0]);
+        }
+
+        federation.cluster.run(22 * ROUND);
+        assert_eq!(federation.shares("web"), LOCAL);
+        assert!(federation.timeline().contains("no more reports arrive"));
     }
 }
 

@@ -1,6 +1,9 @@
 //! The requests and errors that proxies report, as `failover status` shows them.
 
-use std::io::Write;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::Write,
+};
 
 use answers::{
     error_rates::{ErrorRate, ErrorRates},
@@ -91,5 +94,16 @@ fn format_rates(answer: &ErrorRates, rates: &[ErrorRate]) -> String {
             &known(rate.action.as_ref(), String::clone),
         ]));
     }
-    format!("Requests in the last {} s:\n{}", answer.window_seconds, columns(&rows))
+
+    let mut gaps: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for rate in rates {
+        if let Some(gap) = &rate.not_checked {
+            gaps.entry(gap).or_default().insert(&rate.service);
+        }
+    }
+    let mut text = format!("Requests in the last {} s:\n{}", answer.window_seconds, columns(&rows));
+    for (gap, services) in gaps {
+        text += &format!("\nNot checked for {}: {gap}", Vec::from_iter(services).join(", "));
+    }
+    text
 }

@@ -156,7 +156,9 @@ impl Dispatcher {
         report: &TrafficReport,
         token: &Authorizer,
     ) -> Result<Answer, RpcError> {
-        self.mesh.record_traffic(report).inspect(|_| self.failover.record_errors(report, token))
+        // The errors count even if other reports have filled the table of traffic.
+        self.failover.record_errors(report, token);
+        self.mesh.record_traffic(report)
     }
 }
 

@@ -83,6 +83,21 @@ impl TestFederation {
         }
     }
 
+    /// Adds a sidecar with this field `Proxy` to a datacenter.
+    pub(super) fn register_proxy(&mut self, dc: usize, proxy: &Value) {
+        let name = format!("{}-proxy", proxy["DestinationServiceName"].as_str().unwrap());
+        let mut registration = Registration::default();
+        registration.node.name = name.as_str().into();
+        registration.service = Some(CatalogService {
+            id: name.as_str().into(),
+            name: name.into(),
+            kind: api::catalog::CONNECT_PROXY.into(),
+            proxy: api::catalog::ServiceProxy::new(proxy.clone()),
+            ..CatalogService::default()
+        });
+        apply(&mut self.states[dc - 1], &WriteOp::Register(Arc::new(registration)));
+    }
+
     /// Marks the first nodes that [`Self::register`] has added for a service and a tag.
     pub(super) fn mark(
         &mut self,

@@ -374,12 +374,12 @@ fn failed_paths(view: &FederationView, decision: &Decision) -> Vec<FailedPath> {
         let failure = view.caller_limit(&datacenter, service)?.path.as_ref()?;
         let error = &failure.error;
         let agents = failure.agents.join(", ");
-        let error = if failure.is_confirmed() {
-            format!("{error}, from {agents}")
-        } else {
-            format!(
+        let error = match failure.agents.len() {
+            0 => format!("{error}; lookups still use the path"),
+            1 => format!(
                 "{error}, from {agents}; lookups only avoid the path if a second agent checks it"
-            )
+            ),
+            _ => format!("{error}, from {agents}"),
         };
         Some(FailedPath { datacenter, service: service.clone(), error })
     };

@@ -18,6 +18,7 @@
 mod capacity;
 mod experience;
 mod majority;
+mod overflow;
 pub(crate) mod requests;
 mod unconfirmed;
 
@@ -91,6 +92,8 @@ topology::named_enum! {
         Majority = "majority",
         /// A server certificate or the mesh CA intermediate of another datacenter expires soon.
         Certificate = "certificate",
+        /// A full table may hide a finding about a service.
+        Overflow = "overflow",
         /// A drain has no end, would last too long, or would end before its last step.
         Expiry = "expiry",
     }
@@ -196,6 +199,7 @@ fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
     for other in facts.others {
         findings.extend(other_datacenter(facts, other));
     }
+    findings.extend(overflow::findings(facts));
     if facts.failover.no_mirror.contains(facts.dc) {
         let text = "is lost, and there is no copy of its catalog: services that only ran there are not listed";
         findings.push(Finding::new(
@@ -343,7 +347,8 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
     }
     let life = usage.certificate_life_ms.map(Duration::from_millis);
     if let Some(life) = life.filter(|life| *life < CERTIFICATE_LIFE_MIN) {
-        let text = format!("a server certificate expires in {} hours", life.as_secs() / 3600);
+        let certificate = usage.expiring_authority.as_deref().unwrap_or("a server certificate");
+        let text = format!("{certificate} expires in {} hours", life.as_secs() / 3600);
         findings.push(Finding::new(Readiness::No, ReadinessRule::Certificate, name, &text));
     }
     if let Some(life) = usage.intermediate_life_ms {
@@ -354,6 +359,13 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         let is_used = |used: &&RemoteUse| used.dc == *facts.dc && used.kind == kind;
         let names: Vec<&Text> = usage.uses.iter().filter(is_used).map(|used| &used.name).collect();
         if names.is_empty() {
+            if usage.dropped_uses.contains(&(facts.dc.clone(), kind)) {
+                let text = format!(
+                    "{name} has used more {subject} in {} than its servers can remember",
+                    facts.dc
+                );
+                findings.push(Finding::new(unknown, ReadinessRule::Dependency, subject, &text));
+            }
             continue;
         }
         let count = names.len();
@@ -362,7 +374,8 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         let text = format!("{count} {noun} in {dc} {verb} {what} from {name}");
         let finding = Finding::new(Readiness::No, ReadinessRule::Dependency, subject, &text);
         // Session IDs are not listed, because a client with the ID can use the session.
-        let examples = names.into_iter().filter(|_| kind != UseKind::Session);
+        let examples =
+            names.into_iter().filter(|name| kind != UseKind::Session && !name.is_empty());
         let examples = examples.take(EXAMPLES).cloned().collect();
         findings.push(Finding { examples, ..finding });
     }
@@ -373,7 +386,12 @@ impl ReadinessRule {
     pub fn is_about_service(self) -> bool {
         matches!(
             self,
-            Self::Nowhere | Self::Unconfirmed | Self::Capacity | Self::Path | Self::Errors
+            Self::Nowhere
+                | Self::Unconfirmed
+                | Self::Capacity
+                | Self::Path
+                | Self::Errors
+                | Self::Overflow
         )
     }
 }
@@ -392,8 +410,12 @@ pub fn evaluate(facts: &ReadinessFacts<'_>, calculated_ms: u64) -> ReadinessRepo
         practised: None,
         new_services: 0,
         changed_policies: 0,
-        not_checked: [NOT_CHECKED.map(str::to_owned).to_vec(), experience::untested_paths(facts)]
-            .concat(),
+        not_checked: [
+            NOT_CHECKED.map(str::to_owned).to_vec(),
+            experience::untested_paths(facts),
+            experience::unreported_errors(facts),
+        ]
+        .concat(),
         calculated_ms,
         data_age_ms: duration::millis(age),
     }

@@ -1,10 +1,10 @@
 //! What callers experience: whether they can connect to the instances that would take over (a
 //! path), and how many of their requests fail. Both are findings of the readiness, and can move
-//! lookups away by lowering the ceiling of a target ([`super::ceiling`]): a path if it fails for at
-//! least two agents, and errors if the policy's `on_errors` is `move`.
+//! lookups away by lowering the ceiling of a target ([`super::ceiling`]): a path if it fails for all
+//! agents and these are at least two, and errors if the policy's `on_errors` is `move`.
 //!
 //! ```text
-//! agents ──▶ paths (what to probe: probes) ─────────────┐
+//! agents ──▶ paths (what to probe: routes, probes) ─────┐
 //!                                                       ├─▶ task ─▶ Raft ─▶ decisions of all servers
 //! proxies ─▶ error_table ─▶ evidence ─▶ error_moves ────┘
 //!                              ▲
@@ -18,9 +18,12 @@ mod announcements;
 mod error_moves;
 mod error_table;
 pub mod evidence;
+mod observer_series;
 pub mod paths;
 mod probes;
 pub(crate) mod requests;
+mod route_results;
+mod routes;
 pub mod task;
 
 use std::collections::BTreeMap;

@@ -2,13 +2,15 @@
 //! other datacenters for by name. The readiness checks whether these survive the loss of a datacenter.
 //!
 //! Volumes are not known, because agents answer from their caches. What drills use does not count. Both
-//! tables are bounded: the oldest lookups make room for new ones, and so do expired or rare remote uses.
+//! tables are bounded, and the newest entry always has room. If a dropped entry could have been a finding, the report says
+//! so until that entry would have expired.
 
+mod remote_uses;
 pub(crate) mod requests;
 pub mod store;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
     time::Duration,
 };
@@ -24,6 +26,7 @@ use state::catalog::FoldedKey;
 use tokio::time::Instant;
 use topology::{Datacenter, duration};
 
+use self::remote_uses::RemoteUseTable;
 use super::{
     signals::{evidence::TargetObservers, paths::PathCoverage},
     subject::FailoverSubject,
@@ -37,15 +40,8 @@ const MEMORY: Duration = Duration::from_secs(60 * 60);
 /// than [`MEMORY`] because holding a lock needs no further requests for its key.
 const LOCK_MEMORY: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Maximum number of remembered remote uses. More would not fit into a report that people read.
-const USES_MAX: usize = 4096;
-
 /// Maximum length of the name of a remote use, in bytes. Longer names are truncated.
 const NAME_LEN_MAX: usize = 256;
-
-/// When the table is full, a remote use with too few requests to be a dependency is dropped if its
-/// last request is older than this.
-const RARE_MEMORY: Duration = Duration::from_secs(60);
 
 /// The number of requests from which a remote service, query or key counts as a dependency. Fewer
 /// may be a person trying a command. Locks and sessions count at once.
@@ -76,7 +72,7 @@ pub struct RemoteUse {
     pub dc: Datacenter,
     pub kind: UseKind,
     /// The name of the service, query or key, or the ID of the session. The prefix of a tree of keys ends
-    /// with `*`.
+    /// with `*`. Empty for the locks of a session that the table has no room to name.
     pub name: Text,
     /// The session that holds the lock, or the session itself; empty for the other kinds.
     #[serde(default, skip_serializing_if = "str::is_empty")]
@@ -96,6 +92,9 @@ pub struct UsageReport {
     /// How many milliseconds remain until the server's certificate expires; the lowest value in a
     /// merged report. Each server sets it when it sends its report.
     pub certificate_life_ms: Option<u64>,
+    /// The CA that limits `certificate_life_ms`, such as `the root CA "name"`; `None` if it is a server's own certificate.
+    #[serde(default)]
+    pub expiring_authority: Option<String>,
     /// The number of services whose answers contain instances with failing checks, because of
     /// `failover.max_failing`.
     #[serde(default)]
@@ -119,6 +118,15 @@ pub struct UsageReport {
     /// reports them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<Text>,
+    /// The datacenters and kinds of which `uses` may lack entries, because the table was full.
+    #[serde(default)]
+    pub dropped_uses: BTreeSet<(Datacenter, UseKind)>,
+    /// The services of which `lookups` may lack entries.
+    #[serde(default)]
+    pub dropped_lookups: BTreeSet<FoldedKey>,
+    /// The services of which `errors` may lack reports.
+    #[serde(default)]
+    pub dropped_errors: BTreeSet<FoldedKey>,
 }
 
 /// The content of `usage.json`. The last element of each entry is the number of seconds until it expires.
@@ -126,14 +134,19 @@ pub struct UsageReport {
 pub struct SavedUsage {
     uses: Vec<(RemoteUse, u64)>,
     lookups: Vec<(FoldedKey, FailoverSubject, u64)>,
+    #[serde(default)]
+    dropped_uses: Vec<(Datacenter, UseKind, u64)>,
+    #[serde(default)]
+    dropped_lookups: Vec<(FoldedKey, u64)>,
 }
 
 #[derive(Debug, Default)]
 pub struct Usage {
-    /// For each remote use: the number of its requests, and when it expires.
-    uses: Mutex<HashMap<RemoteUse, (u32, Instant)>>,
+    uses: Mutex<RemoteUseTable>,
     /// For each lookup: its service, and when it expires.
     lookups: Mutex<HashMap<FailoverSubject, (FoldedKey, Instant)>>,
+    /// For each service of which lookups were dropped: when the last of them would have expired.
+    dropped_lookups: Mutex<BTreeMap<FoldedKey, Instant>>,
     /// When a lookup was last answered with instances of each datacenter. Only recorded while a drain is
     /// active.
     answered: Mutex<BTreeMap<Datacenter, Instant>>,
@@ -176,31 +189,15 @@ impl Usage {
     /// for uses that are already in the table, and never adds one.
     pub fn record_repetition(&self, dc: &Datacenter, operation: &Operation) {
         for used in RemoteUse::of(dc, operation) {
-            if self.uses.lock().contains_key(&used) {
+            if self.uses.lock().contains(&used) {
                 self.record(used);
             }
         }
     }
 
     fn record(&self, used: RemoteUse) {
-        let now = Instant::now();
-        let mut uses = self.uses.lock();
-        if uses.len() >= USES_MAX && !uses.contains_key(&used) {
-            // Make room by dropping expired and rare uses. Otherwise keys that are used once would keep real
-            // dependencies out.
-            uses.retain(|used, (count, end)| {
-                let is_recent = *end + RARE_MEMORY > now + used.kind.memory();
-                is_recent || (*end > now && *count >= used.kind.requests_min())
-            });
-            if uses.len() >= USES_MAX {
-                return;
-            }
-        }
-        let kind = used.kind;
-        let (count, end) = uses.entry(used).or_insert((0, now));
-        *count = if *end > now { count.saturating_add(1) } else { 1 };
-        *end = now + kind.memory();
-        self.version.fetch_add(u64::from(*count == kind.requests_min()), Relaxed);
+        let is_new_dependency = self.uses.lock().record(used, Instant::now());
+        self.version.fetch_add(u64::from(is_new_dependency), Relaxed);
     }
 
     /// Forgets keys, locks and sessions that a request deletes.
@@ -222,8 +219,20 @@ impl Usage {
     }
 
     fn forget(&self, is_over: impl Fn(&RemoteUse) -> bool) {
-        let removed = self.uses.lock().extract_if(|used, _| is_over(used)).count();
+        let removed = self.uses.lock().forget(Instant::now(), is_over);
         self.version.fetch_add(removed as u64, Relaxed);
+    }
+
+    /// Forgets the lookups that have expired, and those of services without instances.
+    fn prune_lookups(&self, has_instances: impl Fn(&FoldedKey) -> bool) {
+        let now = Instant::now();
+        let is_over = |service: &FoldedKey, end: &Instant| *end <= now || !has_instances(service);
+        // A prepared query or a redirect may lead to other services than the one that the lookup is filed under.
+        let is_crowded = self.lookups.lock().len() * LOOKUP_LEN_MIN * 4 >= LOOKUPS_LEN_MAX;
+        self.lookups
+            .lock()
+            .retain(|_, (service, end)| *end > now && !(is_crowded && is_over(service, end)));
+        self.dropped_lookups.lock().retain(|service, end| !is_over(service, end));
     }
 
     /// Remembers a lookup for [`MEMORY`]. If the lookups of its service, or of all services, then exceed
@@ -248,10 +257,14 @@ impl Usage {
                 selected.map(|(subject, (_, end))| (*end, subject.clone())).collect();
             oldest.sort_unstable();
             // Shrink to seven eighths of the limit, so that the next new lookup does not have to sort again.
-            for (_, subject) in oldest {
-                if total > len_max * 7 / 8 {
-                    total -= len(&subject);
-                    lookups.remove(&subject);
+            for (end, subject) in oldest {
+                if total <= len_max * 7 / 8 {
+                    break;
+                }
+                total -= len(&subject);
+                if let Some((service, _)) = lookups.remove(&subject).filter(|_| end > now) {
+                    host::metrics::count_overflow("used_lookups");
+                    self.dropped_lookups.lock().insert(service, end);
                 }
             }
         }
@@ -269,11 +282,13 @@ impl Usage {
     }
 
     pub fn report(&self) -> UsageReport {
-        let SavedUsage { uses, lookups } = self.to_saved();
+        let SavedUsage { uses, lookups, dropped_uses, dropped_lookups } = self.to_saved();
         let age = |last: &Instant| duration::millis(last.elapsed());
         UsageReport {
             uses: uses.into_iter().map(|(used, _)| used).collect(),
             lookups: lookups.into_iter().map(|(_, subject, _)| subject).collect(),
+            dropped_uses: dropped_uses.into_iter().map(|(dc, kind, _)| (dc, kind)).collect(),
+            dropped_lookups: dropped_lookups.into_iter().map(|(service, _)| service).collect(),
             answered_ms: self
                 .answered
                 .lock()
@@ -293,9 +308,17 @@ impl Usage {
         let now = Instant::now();
         let rest = |end: &Instant| (*end > now).then(|| (*end - now).as_secs());
         let mut saved = SavedUsage::default();
-        for (used, (count, end)) in self.uses.lock().iter() {
-            let rest = rest(end).filter(|_| *count >= used.kind.requests_min());
-            saved.uses.extend(rest.map(|rest| (used.clone(), rest)));
+        let uses = self.uses.lock();
+        saved
+            .uses
+            .extend(uses.dependencies().filter_map(|(used, end)| Some((used.clone(), rest(end)?))));
+        let dropped = uses.dropped.iter();
+        saved
+            .dropped_uses
+            .extend(dropped.filter_map(|((dc, kind), end)| Some((dc.clone(), *kind, rest(end)?))));
+        drop(uses);
+        for (service, end) in self.dropped_lookups.lock().iter() {
+            saved.dropped_lookups.extend(rest(end).map(|rest| (service.clone(), rest)));
         }
         for (subject, (service, end)) in self.lookups.lock().iter() {
             saved.lookups.extend(rest(end).map(|rest| (service.clone(), subject.clone(), rest)));
@@ -305,10 +328,17 @@ impl Usage {
         saved
     }
 
-    fn restore(&self, SavedUsage { uses, lookups }: SavedUsage) {
+    fn restore(&self, SavedUsage { uses, lookups, dropped_uses, dropped_lookups }: SavedUsage) {
         let end = |seconds| Instant::now() + Duration::from_secs(seconds).min(LOCK_MEMORY);
-        let uses = uses.into_iter().map(|(used, rest)| (used, (REQUESTS_MIN, end(rest))));
-        self.uses.lock().extend(uses);
+        let mut table = self.uses.lock();
+        table.restore(uses.into_iter().map(|(used, rest)| (used, end(rest))));
+        table
+            .dropped
+            .extend(dropped_uses.into_iter().map(|(dc, kind, rest)| ((dc, kind), end(rest))));
+        drop(table);
+        let dropped_lookups =
+            dropped_lookups.into_iter().map(|(service, rest)| (service, end(rest)));
+        self.dropped_lookups.lock().extend(dropped_lookups);
         let lookups =
             lookups.into_iter().map(|(service, subject, rest)| (subject, (service, end(rest))));
         self.lookups.lock().extend(lookups);
@@ -327,6 +357,12 @@ impl UsageReport {
         let lives = [self.certificate_life_ms, other.certificate_life_ms];
         self.limited_services = self.limited_services.max(other.limited_services);
         self.certificate_life_ms = lives.into_iter().flatten().min();
+        if self.certificate_life_ms == other.certificate_life_ms {
+            self.expiring_authority = other.expiring_authority;
+        }
+        self.dropped_uses.extend(other.dropped_uses);
+        self.dropped_lookups.extend(other.dropped_lookups);
+        self.dropped_errors.extend(other.dropped_errors);
         if other.traffic != TrafficTotals::default() {
             self.traffic = other.traffic;
         }

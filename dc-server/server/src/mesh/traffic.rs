@@ -82,6 +82,7 @@ impl TrafficTable {
         let old = service.latest.get(&key).map_or(0, |(_, it)| size(it));
         let new = size(&report);
         if service.bytes - old + new > SERVICE_BYTES_MAX || *bytes - old + new > BYTES_MAX {
+            host::metrics::count_overflow("traffic_reports");
             let reason = format!("too many reports of traffic: {} is left out", report.proxy);
             return Err(RpcError::Busy(reason));
         }
@@ -112,6 +113,17 @@ impl TrafficTable {
             }
         }
         totals
+    }
+}
+
+impl TrafficTotals {
+    /// Keeps the traffic to the services that `is_known` in a datacenter. `home` has these totals.
+    pub fn retain(&mut self, home: &Datacenter, is_known: impl Fn(&Text, &Datacenter) -> bool) {
+        self.inbound.retain(|service, _| is_known(service, home));
+        for (dc, services) in &mut self.outbound {
+            services.retain(|service, _| is_known(service, dc));
+        }
+        self.outbound.retain(|_, services| !services.is_empty());
     }
 }
 

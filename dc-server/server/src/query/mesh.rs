@@ -156,9 +156,9 @@ pub(super) fn body(
         MeshRead::IntentionsFrom(source) => {
             list(all(entries).filter(|it| intention::covers(&it.source_name, source)).collect())
         }
-        MeshRead::IntentionsTo(destination) => list(to(entries, destination)),
+        MeshRead::IntentionsTo(destination) => list(intentions_to(entries, destination)),
         MeshRead::DecidingIntention { source, destination } => {
-            let candidates = to(entries, destination);
+            let candidates = intentions_to(entries, destination);
             let decision = intention::decide(&candidates, source, destination, DefaultPolicy::Deny);
             list(decision.intention.into_iter().cloned().collect())
         }
@@ -206,7 +206,7 @@ fn all(entries: &ConfigEntryTable) -> impl Iterator<Item = Intention> + '_ {
 }
 
 /// Returns the intentions whose destination includes a service.
-fn to(entries: &ConfigEntryTable, destination: &str) -> Vec<Intention> {
+pub(crate) fn intentions_to(entries: &ConfigEntryTable, destination: &str) -> Vec<Intention> {
     let names = [destination].into_iter().chain((destination != WILDCARD).then_some(WILDCARD));
     let entries = names.filter_map(|name| entries.get(SERVICE_INTENTIONS, name));
     entries.flat_map(|entry| of_entry(entry)).collect()

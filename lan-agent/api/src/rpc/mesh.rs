@@ -117,16 +117,46 @@ pub struct Traffic {
     pub counts: RequestCounts,
 }
 
-/// The requests since the last report. A connection without HTTP counts as one request.
+/// The requests that have ended since the last report. A connection without HTTP counts as one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RequestCounts {
     pub requests: u64,
-    /// Failed connections, timeouts and server errors. `errors <= requests`.
+    /// Failed connections, timeouts and server errors. `errors + cancelled <= requests`.
     pub errors: u64,
+    /// The requests whose caller gave up before a response had begun.
+    #[serde(default)]
+    pub cancelled: u64,
+    #[serde(default)]
+    pub coverage: ReportCoverage,
     /// The requests whose time until the response is known.
     pub timed: u64,
     /// The sum of these times, in microseconds.
     pub wait_us: u64,
+}
+
+/// Which failures a proxy can see, from the most to the least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ReportCoverage {
+    #[default]
+    Responses,
+    /// The proxy forwards a protocol that it does not understand.
+    Connections,
+    /// An Envoy whose bootstrap file does not let it report failed connections and cancelled requests.
+    WithoutFailures,
+}
+
+impl ReportCoverage {
+    /// Returns the failures that the numbers lack, for operators.
+    pub fn not_checked(self) -> Option<&'static str> {
+        match self {
+            Self::Responses => None,
+            Self::Connections => Some("responses, because proxies only see TCP connections"),
+            Self::WithoutFailures => Some(
+                "failed connections and cancelled requests, because an Envoy needs a new bootstrap file",
+            ),
+        }
+    }
 }
 
 impl MeshRead {
@@ -198,8 +228,25 @@ impl RequestCounts {
         Self {
             requests: self.requests.saturating_add(other.requests),
             errors: self.errors.saturating_add(other.errors),
+            cancelled: self.cancelled.saturating_add(other.cancelled),
+            coverage: self.coverage.max(other.coverage),
             timed: self.timed.saturating_add(other.timed),
             wait_us: self.wait_us.saturating_add(other.wait_us),
+        }
+    }
+
+    /// Decides what the cancelled requests mean. Callers cancel some requests for reasons of their own, so one for
+    /// every three other requests is left out. The rest are errors: the instances did not answer in time.
+    ///
+    /// With 60 responses and 40 cancelled requests, 20 are left out, and 20 of 80 requests have failed.
+    pub fn resolve_cancelled(self) -> Self {
+        let others = self.requests.saturating_sub(self.cancelled);
+        let unusual = self.cancelled.saturating_sub(others / 3);
+        Self {
+            requests: others.saturating_add(unusual),
+            errors: self.errors.saturating_add(unusual),
+            cancelled: 0,
+            ..self
         }
     }
 

@@ -10,7 +10,7 @@ use crate::{
     access_log::{AccessRecord, INSTANCE, SERVICE},
     dialer::Upstream,
     http_body::StreamTimer,
-    http_exchange::HttpUpstream,
+    http_exchange::{AwaitedResponse, HttpUpstream},
     http_headers as headers,
     http_session::{Rejection, ResponseBody, prepare_response, serve_requests},
     pool::CONNECT_TIMEOUT,
@@ -66,7 +66,8 @@ impl ExposedPort {
         record.set(INSTANCE, &path.target);
         let timer = StreamTimer::new(Duration::ZERO, None, record);
         let request = Request::from_parts(head, Either::Left(timer.request(body)));
-        let outcome = timer.limit(upstream.send(request, CONNECT_TIMEOUT, &mut None)).await;
+        let mut awaited = AwaitedResponse::default();
+        let outcome = timer.limit(upstream.send(request, CONNECT_TIMEOUT, &mut awaited)).await;
         let (mut response, lease) = outcome.map_err(|error| Rejection::of(service, &error))?;
         prepare_response(&mut response)?;
         Ok(response.map(|body| timer.response(body, lease).boxed()))

@@ -34,6 +34,7 @@ use crate::{
     error::ConnectionError,
     http_body::TimedBody,
     member::{Lease, Member},
+    usage::Outcome,
 };
 
 /// How often a request is sent at most.
@@ -65,6 +66,10 @@ pub(crate) struct RequestLease {
     _stream: Option<StreamLimit>,
 }
 
+/// The instance that owes a response. If this is dropped before the wait has ended, the client has given up.
+#[derive(Default)]
+pub(crate) struct AwaitedResponse(Option<Arc<Member>>);
+
 /// Returns how many streams the server of a connection permits. Each stream holds a clone.
 type StreamLimit = Arc<dyn Fn() -> usize + Send + Sync>;
 
@@ -84,6 +89,21 @@ enum Sender {
 #[derive(Clone)]
 struct UntilClosed(CancellationToken);
 
+impl AwaitedResponse {
+    /// Counts the request, if one is waiting.
+    pub(crate) fn end(&mut self, outcome: Outcome) {
+        if let Some(member) = self.0.take() {
+            member.meter.count(outcome);
+        }
+    }
+}
+
+impl Drop for AwaitedResponse {
+    fn drop(&mut self) {
+        self.end(Outcome::Cancelled);
+    }
+}
+
 impl HttpUpstream {
     pub(crate) fn new(upstream: Upstream) -> Arc<Self> {
         let this = Arc::new(Self { upstream, idle: Mutex::default() });
@@ -92,12 +112,12 @@ impl HttpUpstream {
     }
 
     /// The version of the request selects the protocol. The caller keeps the lease until the body of
-    /// the response has ended. `awaited` is the instance that owes the response, for a caller whose timeout ends the wait.
+    /// the response has ended, and ends `awaited` if its own timeout ends the wait.
     pub(crate) async fn send(
         self: &Arc<Self>,
         request: Request<RequestBody>,
         connect_timeout: Duration,
-        awaited: &mut Option<Arc<Member>>,
+        awaited: &mut AwaitedResponse,
     ) -> Result<(Response<Incoming>, RequestLease), ConnectionError> {
         let (head, body) = request.into_parts();
         let spare_head =
@@ -117,13 +137,13 @@ impl HttpUpstream {
             let lease = RequestLease { member: member.lease(), _stream: stream };
             let may_repeat = spare_head.is_some() && sends < SENDS_MAX;
             let began = Instant::now();
-            *awaited = Some(member.clone());
+            awaited.0 = Some(member.clone());
             let (unsent, reason) = tokio::select! {
                 biased;
                 outcome = sender.send(request) => match outcome {
                     Ok(response) => {
-                        *awaited = None;
-                        member.meter.count_response(is_server_error(&response), began.elapsed());
+                        let is_error = is_server_error(&response);
+                        awaited.end(Outcome::Response { is_error, wait: began.elapsed() });
                         self.release(sender, member);
                         return Ok((response, lease));
                     }
@@ -131,10 +151,10 @@ impl HttpUpstream {
                 },
                 () = self.abandoned(&member, may_repeat) => (None, String::new()),
             };
-            *awaited = None;
-            // An instance may close an unused connection at any time.
-            if unsent.is_none() {
-                member.meter.count_error();
+            match unsent {
+                // An instance may close an unused connection at any time.
+                Some(_) => awaited.0 = None,
+                None => awaited.end(Outcome::Failed),
             }
             let spare =
                 || Some(Request::from_parts(spare_head.clone()?, Either::Right(Empty::new())));

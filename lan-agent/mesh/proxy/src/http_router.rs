@@ -30,9 +30,9 @@ use crate::{
     chain_upstream::ChainUpstream,
     error::ConnectionError,
     http_body::{StreamTimer, TimedBody},
-    http_exchange::{HttpUpstream, RequestLease},
+    http_exchange::{AwaitedResponse, HttpUpstream, RequestLease},
     http_headers as headers,
-    member::Member,
+    usage::Outcome,
 };
 
 /// What a listener knows about a request, in addition to its content.
@@ -77,7 +77,7 @@ pub(crate) async fn send(
         route.request_timeout(),
         origin.record.clone(),
     );
-    let mut awaited = None;
+    let mut awaited = AwaitedResponse::default();
     let sending = send_with_retries(
         target,
         route,
@@ -87,7 +87,7 @@ pub(crate) async fn send(
         &mut awaited,
     );
     let outcome = timer.limit(sending).await;
-    awaited.inspect(|member| member.meter.count_error());
+    awaited.end(Outcome::Failed);
     let (mut response, lease) = outcome?;
     changes.iter().for_each(|it| headers::modify(response.headers_mut(), &it.response_headers));
     Ok((response, lease, timer))
@@ -101,7 +101,7 @@ async fn send_with_retries(
     head: request::Parts,
     body: TimedBody<Incoming>,
     connect_timeout: Duration,
-    awaited: &mut Option<Arc<Member>>,
+    awaited: &mut AwaitedResponse,
 ) -> Result<(Response<Incoming>, RequestLease), ConnectionError> {
     let destination = &route.definition.destination;
     if body.is_end_stream() {

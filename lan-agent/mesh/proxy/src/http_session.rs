@@ -222,7 +222,7 @@ impl<P: HttpPort> Session<P> {
         let server = upgrade::on(&mut response);
         *self.tunnel.lock() = Some(Box::pin(async move {
             if let Ok((client, server)) = tokio::try_join!(client, server) {
-                lease.member.forward(TokioIo::new(client), TokioIo::new(server)).await;
+                lease.member.copy(TokioIo::new(client), TokioIo::new(server)).await;
             }
         }));
         Ok(response.map(|body| timer.response(body, ()).boxed()))

@@ -37,7 +37,7 @@ use crate::{
     error::ConnectionError,
     response_counter::ResponseCounter,
     socket::Socket,
-    usage::{Flow, Meter},
+    usage::{Flow, Meter, Outcome},
 };
 
 /// How long other members are preferred after a failure.
@@ -127,8 +127,7 @@ impl Member {
 
     /// Counts an attempt to connect that has failed or timed out.
     pub(crate) fn count_failed_attempt(&self) {
-        self.meter.count_request();
-        self.meter.count_error();
+        self.meter.count(Outcome::Failed);
     }
 
     pub(crate) fn has_left(&self) -> bool {
@@ -206,15 +205,23 @@ impl Lease {
         &self.0.endpoint
     }
 
-    /// Copies between a client and the member until they close, or the member has been drained.
+    /// Copies a connection, and counts the requests on it.
     pub(crate) async fn forward(
         self,
         client: impl AsyncRead + AsyncWrite + Unpin,
         server: impl AsyncRead + AsyncWrite + Unpin,
     ) {
+        self.copy(client, ResponseCounter::new(server, &self.0.meter)).await;
+    }
+
+    /// Copies between a client and the member until they close, or the member has been drained.
+    pub(crate) async fn copy(
+        &self,
+        client: impl AsyncRead + AsyncWrite + Unpin,
+        server: impl AsyncRead + AsyncWrite + Unpin,
+    ) {
         let Member { meter, closed, endpoint, .. } = &*self.0;
-        let copying =
-            copy(client, ResponseCounter::new(server, meter), &meter.sent, &meter.received);
+        let copying = copy(client, server, &meter.sent, &meter.received);
         if let Some(Err(error)) = closed.run_until_cancelled(copying).await {
             debug!(service = endpoint.service, addr = %endpoint.addr, %error, "connection aborted");
         }

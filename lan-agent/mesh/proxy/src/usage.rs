@@ -11,7 +11,7 @@ use std::{
 };
 
 use answers::mesh::{Traffic, UpstreamTraffic, UsageReport};
-use api::rpc::mesh::RequestCounts;
+use api::rpc::mesh::{ReportCoverage, RequestCounts};
 use client::{AgentConnection, ApiRequest};
 use hyper::Method;
 use parking_lot::Mutex;
@@ -54,16 +54,26 @@ struct MeterKey {
     dc: String,
 }
 
+/// How a request has ended.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Outcome {
+    /// The response has begun after this wait.
+    Response { is_error: bool, wait: Duration },
+    /// The connection has failed, or a timeout of the proxy has ended the wait.
+    Failed,
+    /// The caller has given up.
+    Cancelled,
+    /// A connection with another protocol than HTTP/1 was opened. Nothing more is known about it.
+    Connected,
+}
+
 /// Counts the traffic to one service in one datacenter.
 pub(crate) struct Meter {
     open: AtomicU64,
     /// Since the last report.
     started: AtomicU64,
-    /// The fields of [`RequestCounts`], since the last report.
-    requests: AtomicU64,
-    errors: AtomicU64,
-    timed: AtomicU64,
-    wait_us: AtomicU64,
+    /// The requests that have ended since the last report.
+    counts: Mutex<RequestCounts>,
     open_gauge: Gauge,
     forwarded: Counter,
     pub(crate) sent: Counter,
@@ -80,32 +90,26 @@ impl Meter {
         self.started.fetch_add(1, Relaxed);
         self.open_gauge.increment(1);
         self.forwarded.increment(1);
-        self.count_request();
     }
 
-    /// Counts a request that [`Meter::start`] has not counted.
-    pub(crate) fn count_request(&self) {
-        self.requests.fetch_add(1, Relaxed);
-    }
-
-    pub(crate) fn count_error(&self) {
-        self.errors.fetch_add(1, Relaxed);
-    }
-
-    pub(crate) fn count_response(&self, is_error: bool, wait: Duration) {
-        self.timed.fetch_add(1, Relaxed);
-        self.wait_us.fetch_add(wait.as_micros() as u64, Relaxed);
-        if is_error {
-            self.count_error();
+    /// Counts a request when its outcome is known. A request that still waits is neither a success nor an error.
+    pub(crate) fn count(&self, outcome: Outcome) {
+        let mut counts = self.counts.lock();
+        counts.requests += 1;
+        match outcome {
+            Outcome::Response { is_error, wait } => {
+                counts.errors += u64::from(is_error);
+                counts.timed += 1;
+                counts.wait_us += wait.as_micros() as u64;
+            }
+            Outcome::Failed => counts.errors += 1,
+            Outcome::Cancelled => counts.cancelled += 1,
+            Outcome::Connected => counts.coverage = ReportCoverage::Connections,
         }
     }
 
     pub(crate) fn take_counts(&self) -> RequestCounts {
-        let [requests, errors, timed, wait_us] =
-            [&self.requests, &self.errors, &self.timed, &self.wait_us]
-                .map(|it| it.swap(0, Relaxed));
-        // An error may belong to a request of the period before.
-        RequestCounts { requests: requests.max(errors), errors, timed, wait_us }
+        std::mem::take(&mut self.counts.lock())
     }
 
     pub(crate) fn end(&self) {
@@ -131,10 +135,7 @@ impl Usage {
         let create = || Meter {
             open: AtomicU64::new(0),
             started: AtomicU64::new(0),
-            requests: AtomicU64::new(0),
-            errors: AtomicU64::new(0),
-            timed: AtomicU64::new(0),
-            wait_us: AtomicU64::new(0),
+            counts: Mutex::default(),
             open_gauge: metrics.open.with(labels),
             forwarded: metrics.forwarded.with(labels),
             sent: metrics.sent.with(labels),
@@ -176,6 +177,8 @@ impl Usage {
                 rate: Some(rate),
                 requests: Some(counts.requests),
                 errors: Some(counts.errors),
+                cancelled: (counts.cancelled > 0).then_some(counts.cancelled),
+                connections_only: (counts.coverage == ReportCoverage::Connections).then_some(true),
                 latency_ms: counts.latency_ms(),
             };
             let report = reports.entry(reporter).or_insert_with(|| UsageReport {
@@ -213,14 +216,19 @@ mod tests {
         let db = usage.meter(&metrics, &Flow::Outbound(reporter), "db", "dc2");
         let _transit = usage.meter(&metrics, &Flow::Transit, "other", "dc2");
         (0..4).for_each(|_| inbound.start());
+        inbound.count(Outcome::Connected);
+        inbound.count(Outcome::Cancelled);
         inbound.end();
         db.start();
-        db.count_response(true, Duration::from_millis(3));
+        db.count(Outcome::Response { is_error: true, wait: Duration::from_millis(3) });
         db.end();
         drop(db);
         let expected = json!({
             "Proxy": "p", "Service": "web",
-            "Inbound": { "OpenConnections": 3, "Rate": 2.0, "Requests": 4, "Errors": 0 },
+            "Inbound": {
+                "OpenConnections": 3, "Rate": 2.0, "Requests": 2, "Errors": 0, "Cancelled": 1,
+                "ConnectionsOnly": true,
+            },
             "Upstreams": [{
                 "Service": "db", "Datacenter": "dc2", "OpenConnections": 0, "Rate": 0.5,
                 "Requests": 1, "Errors": 1, "LatencyMs": 3.0,

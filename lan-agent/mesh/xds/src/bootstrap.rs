@@ -11,7 +11,10 @@ use serde_json::{Value, json};
 /// A key in the metadata of the node: this file enables internal listeners.
 pub(crate) const RELAYS_KEY: &str = "causeway_relays";
 
-const AGENT_CLUSTER: &str = "local_agent";
+/// A key in the metadata of the node: this file has [`AGENT_CLUSTER`], to which listeners can send their failures.
+pub(crate) const FAILURE_LOGS_KEY: &str = "causeway_failure_logs";
+
+pub(crate) const AGENT_CLUSTER: &str = "local_agent";
 const ADMIN_CLUSTER: &str = "self_admin";
 const PROMETHEUS_CLUSTER: &str = "prometheus_backend";
 
@@ -76,7 +79,9 @@ impl Bootstrap<'_> {
             "node": {
                 "id": registration.id,
                 "cluster": registration.represented_service(),
-                "metadata": { "namespace": "default", "partition": "default", RELAYS_KEY: "1" },
+                "metadata": {
+                    "namespace": "default", "partition": "default", RELAYS_KEY: "1", FAILURE_LOGS_KEY: "1",
+                },
             },
             "admin": { "address": address(self.admin), "access_log": Vec::from_iter(access_log) },
             "bootstrap_extensions": [extension("bootstrap.internal_listener.v3.InternalListener", json!({}))],

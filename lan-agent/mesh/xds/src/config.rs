@@ -10,6 +10,7 @@
 //! A part whose inputs are missing is left out, and the snapshot is then incomplete.
 
 pub(crate) mod access_log;
+pub(crate) mod failure_log;
 
 mod ingress;
 mod mesh_gateway;
@@ -35,6 +36,7 @@ use std::{
 };
 
 use api::{
+    acl::Secret,
     catalog::{CONNECT_PROXY, MESH_GATEWAY},
     config_entry::{
         INGRESS_GATEWAY, TERMINATING_GATEWAY, access_logs::AccessLogs, mesh::MeshSettings,
@@ -70,11 +72,22 @@ pub(crate) struct ProxyConfig {
     pub(crate) unsupported: Vec<String>,
 }
 
+/// The sub-zone of the localities of a cluster for HTTP.
+pub(crate) const HTTP_SUB_ZONE: &str = "http";
+
+/// What the bootstrap file of an Envoy permits.
+#[derive(Debug, Default)]
+pub(crate) struct Features {
+    /// Whether it enables internal listeners.
+    pub(crate) has_relays: bool,
+    /// The token for [`failure_log`]; `None` if the proxy sends no failures.
+    pub(crate) log_token: Option<Secret>,
+}
+
 /// The state of a proxy between builds.
 struct Proxy {
     id: String,
-    /// Whether its bootstrap file enables internal listeners.
-    has_relays: bool,
+    features: Features,
     inputs: Inputs,
     /// The peers that each cluster has had. They stay, so that a failover does not change the cluster.
     peers: BTreeMap<String, BTreeSet<Peer>>,
@@ -102,8 +115,8 @@ struct Builder<'a> {
 }
 
 /// Follows the configuration of the proxy with this ID.
-pub(crate) fn watch(id: String, has_relays: bool, inputs: Inputs) -> Watched<ProxyConfig> {
-    let proxy = Proxy { id, has_relays, inputs, peers: BTreeMap::new(), relays: BTreeSet::new() };
+pub(crate) fn watch(id: String, features: Features, inputs: Inputs) -> Watched<ProxyConfig> {
+    let proxy = Proxy { id, features, inputs, peers: BTreeMap::new(), relays: BTreeSet::new() };
     Watched::computed(|publisher| follow(proxy, publisher))
 }
 

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! discovery ─▶ inputs ─▶ config ─▶ snapshot ─▶ delta ─▶ session ◀═ gRPC ═▶ Envoy
-//! agent ◀──────────────────────────────────────── load_reports ◀═══════════╛
+//! agent ◀────────────────────────── load_reports, failure_logs ◀═══════════╛
 //! ```
 //!
 //! [`server`] runs in the agent. It reads with the token of each Envoy what the built-in proxy would
@@ -20,6 +20,7 @@ pub mod unsupported;
 mod config;
 mod delta;
 mod encoding;
+mod failure_logs;
 mod gateway_probes;
 mod inputs;
 mod load_reports;

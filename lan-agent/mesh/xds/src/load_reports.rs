@@ -2,16 +2,16 @@
 //! drains show them, and failover follows their errors.
 //!
 //! Envoy counts HTTP requests, and for TCP connections, by locality: a service in a datacenter. It reports no latency.
+//! [`crate::failure_logs`] adds the failures that load reports lack.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
     acl::Secret,
-    catalog::{CONNECT_PROXY, Text},
-    config_entry::INGRESS_GATEWAY,
+    catalog::Text,
     rpc::{
         Operation,
-        mesh::{RequestCounts, Traffic, TrafficReport},
+        mesh::{ReportCoverage, RequestCounts, Traffic, TrafficReport},
     },
 };
 use tokio::time::timeout;
@@ -20,15 +20,36 @@ use topology::Datacenter;
 use tracing::debug;
 
 use crate::{
-    config::LOCAL_CLUSTER,
+    bootstrap::FAILURE_LOGS_KEY,
+    config::{HTTP_SUB_ZONE, LOCAL_CLUSTER},
     encoding::duration,
-    messages::{ClusterStats, LoadStatsRequest, LoadStatsResponse},
+    failure_logs::Failures,
+    messages::{ClusterStats, LoadStatsRequest, LoadStatsResponse, UpstreamLocalityStats},
     proxies::{Proxies, ProxyClient},
-    session::{Responses, START_TIMEOUT},
+    session::{Responses, START_TIMEOUT, has_key},
 };
 
 /// As for the built-in proxy.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Where a proxy sends requests.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Destination {
+    /// The service of a sidecar.
+    Local,
+    Upstream(Datacenter, Text),
+}
+
+impl Destination {
+    /// Returns `None` for traffic that is not reported: exposed paths, and endpoints without a service.
+    pub(crate) fn of(cluster: &str, service: &str, dc: &str) -> Option<Self> {
+        match cluster {
+            _ if service.is_empty() || cluster.starts_with("exposed_") => None,
+            LOCAL_CLUSTER => Some(Self::Local),
+            _ => Some(Self::Upstream(dc.parse().ok()?, service.into())),
+        }
+    }
+}
 
 pub(crate) async fn serve(
     proxies: Arc<Proxies>,
@@ -40,27 +61,35 @@ pub(crate) async fn serve(
     let Some(first) = first.map_err(|_| Status::deadline_exceeded("no request"))?? else {
         return Ok(());
     };
-    let client = ProxyClient { id: first.node.unwrap_or_default().id, token };
-    // The proxies at both ends report what passes other gateways.
-    let is_wanted =
-        [CONNECT_PROXY, INGRESS_GATEWAY].contains(&&*proxies.authorize(&client).await?.kind);
-    if is_wanted {
+    let node = first.node.unwrap_or_default();
+    let logs_failures = has_key(&node, FAILURE_LOGS_KEY);
+    let client = ProxyClient { id: node.id, token };
+    if proxies.authorize(&client).await?.reports_traffic() {
         let all = LoadStatsResponse {
             send_all_clusters: true,
             load_reporting_interval: Some(duration(REPORT_INTERVAL)),
         };
         responses.send(Ok(all)).await.map_err(|_| Status::cancelled("the client is gone"))?;
     }
+
     let agent = &proxies.agent;
+    let failures = proxies.failures.follow(&client.id);
     while let Some(LoadStatsRequest { cluster_stats, .. }) = requests.message().await? {
-        let (inbound, upstreams) = usage(&cluster_stats);
-        let report = TrafficReport {
+        let logged = logs_failures.then(|| std::mem::take(&mut *failures.lock()));
+        let mut report = TrafficReport {
             node: agent.config.me.name.as_str().into(),
             proxy: client.id.as_str().into(),
             service: proxies.authorize(&client).await?.service,
-            inbound,
-            upstreams,
+            inbound: Traffic::default(),
+            upstreams: Vec::new(),
         };
+        for (destination, traffic) in usage(&cluster_stats, logged) {
+            match destination {
+                Destination::Local => report.inbound = traffic,
+                Destination::Upstream(dc, service) => report.upstreams.push((dc, service, traffic)),
+            }
+        }
+
         let token = agent.config.tokens.or_default(client.token.clone());
         if let Err(error) = agent.call_with_token(Operation::ReportTraffic(report), token).await {
             debug!(proxy = client.id, %error, "could not pass a load report on");
@@ -69,41 +98,95 @@ pub(crate) async fn serve(
     Ok(())
 }
 
-/// Returns the inbound traffic, and that of the upstreams.
-fn usage(clusters: &[ClusterStats]) -> (Traffic, Vec<(Datacenter, Text, Traffic)>) {
-    let mut inbound = Traffic::default();
-    let mut upstreams = BTreeMap::<_, Traffic>::new();
+/// Combines a load report with the failures that were `logged` in its period; `None` if this Envoy logs none.
+fn usage(
+    clusters: &[ClusterStats],
+    logged: Option<BTreeMap<Destination, Failures>>,
+) -> BTreeMap<Destination, Traffic> {
+    let mut all = BTreeMap::<_, Traffic>::new();
     for ClusterStats { cluster_name, upstream_locality_stats, load_report_interval } in clusters {
         let interval =
             load_report_interval.as_ref().map(|it| it.seconds as f64 + f64::from(it.nanos) / 1e9);
         // A cluster that has just been replaced has counted for a moment only.
         let seconds = interval.unwrap_or_default().max(1.0);
         for stats in upstream_locality_stats {
-            let Some(locality) = stats.locality.as_ref().filter(|it| !it.zone.is_empty()) else {
+            let Some(locality) = &stats.locality else { continue };
+            let Some(destination) = Destination::of(cluster_name, &locality.zone, &locality.region)
+            else {
                 continue;
             };
-            let sum = match cluster_name.as_str() {
-                LOCAL_CLUSTER => &mut inbound,
-                name if name.starts_with("exposed_") => continue,
-                _ => upstreams.entry((&locality.zone, &locality.region)).or_default(),
-            };
-            // An error may belong to a request that was issued before this period.
-            let issued = stats.total_issued_requests;
-            let errors = stats.total_error_requests;
+            let sum = all.entry(destination).or_default();
             *sum = sum.plus(Traffic {
                 open_connections: stats.total_requests_in_progress,
-                per_minute: (issued as f64 / seconds * 60.0).round() as u64,
-                counts: RequestCounts {
-                    requests: issued.max(errors),
-                    errors,
-                    timed: 0,
-                    wait_us: 0,
-                },
+                per_minute: (stats.total_issued_requests as f64 / seconds * 60.0).round() as u64,
+                counts: ended_requests(stats, locality.sub_zone == HTTP_SUB_ZONE),
             });
         }
     }
-    let upstreams = upstreams.into_iter().filter_map(|((service, dc), traffic)| {
-        Some((dc.parse().ok()?, service.as_str().into(), traffic))
-    });
-    (inbound, upstreams.collect())
+
+    let Some(logged) = logged else {
+        all.values_mut().for_each(|it| it.counts.coverage = ReportCoverage::WithoutFailures);
+        return all;
+    };
+    for (destination, Failures { failed, cancelled }) in logged {
+        let counts = &mut all.entry(destination).or_default().counts;
+        // If the load report has the locality at all, its errors include the failed attempts of HTTP requests.
+        let errors = failed.saturating_sub(counts.errors);
+        let requests = errors + cancelled;
+        *counts = counts.plus(RequestCounts { requests, errors, cancelled, ..Default::default() });
+    }
+    all
+}
+
+fn ended_requests(stats: &UpstreamLocalityStats, is_http: bool) -> RequestCounts {
+    let errors = stats.total_error_requests;
+    // Envoy only counts successes for HTTP.
+    let (successes, coverage) = if is_http {
+        (stats.total_successful_requests, ReportCoverage::Responses)
+    } else {
+        (stats.total_issued_requests.saturating_sub(errors), ReportCoverage::Connections)
+    };
+    RequestCounts {
+        requests: successes.saturating_add(errors),
+        errors,
+        coverage,
+        ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::Locality;
+
+    /// Returns the requests, errors and cancelled requests from the issued, successful and failed requests of a report.
+    fn counts(sub_zone: &str, reported: Option<[u64; 3]>, logged: Failures) -> [u64; 3] {
+        let stats = reported.map(|[issued, successful, errors]| UpstreamLocalityStats {
+            locality: Some(Locality {
+                region: "dc2".to_owned(),
+                zone: "db".to_owned(),
+                sub_zone: sub_zone.to_owned(),
+            }),
+            total_issued_requests: issued,
+            total_successful_requests: successful,
+            total_error_requests: errors,
+            total_requests_in_progress: 0,
+        });
+        let cluster =
+            ClusterStats { upstream_locality_stats: Vec::from_iter(stats), ..Default::default() };
+        let destination = Destination::of("", "db", "dc2").unwrap();
+        let counts =
+            usage(&[cluster], Some([(destination.clone(), logged)].into()))[&destination].counts;
+        [counts.requests, counts.errors, counts.cancelled]
+    }
+
+    #[test]
+    fn each_failure_counts_once_and_only_responses_are_successes() {
+        let failed = Failures { failed: 4, cancelled: 0 };
+        assert_eq!(counts("", None, failed), [4, 4, 0]);
+        assert_eq!(counts("", Some([6, 0, 0]), failed), [10, 4, 0]);
+        assert_eq!(counts(HTTP_SUB_ZONE, Some([6, 5, 5]), failed), [10, 5, 0]);
+        let cancelled = Failures { failed: 0, cancelled: 7 };
+        assert_eq!(counts(HTTP_SUB_ZONE, Some([9, 0, 0]), cancelled), [7, 0, 7]);
+    }
 }

@@ -69,6 +69,45 @@ message! { StringMatcher "envoy.type.matcher.v3.StringMatcher" {
     #[prost(string, optional, tag = "7")] pub contains: Option<String>,
     #[prost(bool, tag = "6")] pub ignore_case: bool,
 } }
+message! { HostMetadata "envoy.type.metadata.v3.MetadataKind.Host" {} }
+message! { MetadataKey "envoy.type.metadata.v3.MetadataKey" {
+    #[prost(string, tag = "1")] pub key: String,
+    #[prost(message, repeated, tag = "2")] pub path: Vec<PathSegment>,
+} }
+message! { MetadataKind "envoy.type.metadata.v3.MetadataKind" {
+    #[prost(message, optional, tag = "4")] pub host: Option<HostMetadata>,
+} }
+message! { PathSegment "envoy.type.metadata.v3.MetadataKey.PathSegment" {
+    #[prost(string, optional, tag = "1")] pub key: Option<String>,
+} }
+message! { CustomTag "envoy.type.tracing.v3.CustomTag" {
+    #[prost(string, tag = "1")] pub tag: String,
+    #[prost(message, optional, tag = "5")] pub metadata: Option<MetadataTag>,
+} }
+message! { MetadataTag "envoy.type.tracing.v3.CustomTag.Metadata" {
+    #[prost(message, optional, tag = "1")] pub kind: Option<MetadataKind>,
+    #[prost(message, optional, tag = "2")] pub metadata_key: Option<MetadataKey>,
+} }
+message! { AccessLogCommon "envoy.data.accesslog.v3.AccessLogCommon" {
+    #[prost(message, optional, tag = "14")] pub upstream_local_address: Option<Address>,
+    #[prost(string, tag = "15")] pub upstream_cluster: String,
+    #[prost(btree_map = "string, string", tag = "22")] pub custom_tags: BTreeMap<String, String>,
+} }
+message! { TcpLogEntry "envoy.data.accesslog.v3.TCPAccessLogEntry" {
+    #[prost(message, optional, tag = "1")] pub common_properties: Option<AccessLogCommon>,
+} }
+message! { LogIdentifier "envoy.service.accesslog.v3.StreamAccessLogsMessage.Identifier" {
+    #[prost(message, optional, tag = "1")] pub node: Option<Node>,
+    #[prost(string, tag = "2")] pub log_name: String,
+} }
+message! { StreamAccessLogsMessage "envoy.service.accesslog.v3.StreamAccessLogsMessage" {
+    #[prost(message, optional, tag = "1")] pub identifier: Option<LogIdentifier>,
+    #[prost(message, optional, tag = "3")] pub tcp_logs: Option<TcpLogEntries>,
+} }
+message! { StreamAccessLogsResponse "envoy.service.accesslog.v3.StreamAccessLogsResponse" {} }
+message! { TcpLogEntries "envoy.service.accesslog.v3.StreamAccessLogsMessage.TCPAccessLogEntries" {
+    #[prost(message, repeated, tag = "1")] pub log_entry: Vec<TcpLogEntry>,
+} }
 message! { DeltaDiscoveryRequest "envoy.service.discovery.v3.DeltaDiscoveryRequest" {
     #[prost(message, optional, tag = "1")] pub node: Option<Node>,
     #[prost(string, tag = "2")] pub type_url: String,
@@ -120,6 +159,13 @@ message! { EnvoyInternalAddress "envoy.config.core.v3.EnvoyInternalAddress" {
     #[prost(string, optional, tag = "1")] pub server_listener_name: Option<String>,
     #[prost(string, tag = "2")] pub endpoint_id: String,
 } }
+message! { EnvoyGrpc "envoy.config.core.v3.GrpcService.EnvoyGrpc" {
+    #[prost(string, tag = "1")] pub cluster_name: String,
+} }
+message! { GrpcService "envoy.config.core.v3.GrpcService" {
+    #[prost(message, optional, tag = "1")] pub envoy_grpc: Option<EnvoyGrpc>,
+    #[prost(message, repeated, tag = "5")] pub initial_metadata: Vec<HeaderValue>,
+} }
 enumeration! { HeaderAppendAction { AppendIfExistsOrAdd = 0, OverwriteIfExistsOrAdd = 2 } }
 message! { HeaderValue "envoy.config.core.v3.HeaderValue" {
     #[prost(string, tag = "1")] pub key: String,
@@ -147,6 +193,7 @@ message! { Http2ProtocolOptions "envoy.config.core.v3.Http2ProtocolOptions" {} }
 message! { Locality "envoy.config.core.v3.Locality" {
     #[prost(string, tag = "1")] pub region: String,
     #[prost(string, tag = "2")] pub zone: String,
+    #[prost(string, tag = "3")] pub sub_zone: String,
 } }
 message! { Metadata "envoy.config.core.v3.Metadata" {
     #[prost(btree_map = "string, message", tag = "1")] pub filter_metadata: BTreeMap<String, Struct>,
@@ -158,6 +205,9 @@ message! { Node "envoy.config.core.v3.Node" {
 message! { Pipe "envoy.config.core.v3.Pipe" {
     #[prost(string, tag = "1")] pub path: String,
     #[prost(uint32, tag = "2")] pub mode: u32,
+} }
+message! { RuntimeUInt32 "envoy.config.core.v3.RuntimeUInt32" {
+    #[prost(string, tag = "3")] pub runtime_key: String,
 } }
 message! { SocketAddress "envoy.config.core.v3.SocketAddress" {
     #[prost(string, tag = "2")] pub address: String,
@@ -175,10 +225,17 @@ message! { AccessLog "envoy.config.accesslog.v3.AccessLog" {
     #[prost(message, optional, tag = "4")] pub typed_config: Option<Any>,
 } }
 message! { AccessLogFilter "envoy.config.accesslog.v3.AccessLogFilter" {
+    #[prost(message, optional, tag = "1")] pub status_code_filter: Option<StatusCodeFilter>,
     #[prost(message, optional, tag = "9")] pub response_flag_filter: Option<ResponseFlagFilter>,
+} }
+message! { ComparisonFilter "envoy.config.accesslog.v3.ComparisonFilter" {
+    #[prost(message, optional, tag = "2")] pub value: Option<RuntimeUInt32>,
 } }
 message! { ResponseFlagFilter "envoy.config.accesslog.v3.ResponseFlagFilter" {
     #[prost(string, repeated, tag = "1")] pub flags: Vec<String>,
+} }
+message! { StatusCodeFilter "envoy.config.accesslog.v3.StatusCodeFilter" {
+    #[prost(message, optional, tag = "1")] pub comparison: Option<ComparisonFilter>,
 } }
 message! { CircuitBreakers "envoy.config.cluster.v3.CircuitBreakers" {
     #[prost(message, repeated, tag = "1")] pub thresholds: Vec<Thresholds>,
@@ -271,6 +328,7 @@ message! { LocalityLbEndpoints "envoy.config.endpoint.v3.LocalityLbEndpoints" {
 } }
 message! { UpstreamLocalityStats "envoy.config.endpoint.v3.UpstreamLocalityStats" {
     #[prost(message, optional, tag = "1")] pub locality: Option<Locality>,
+    #[prost(uint64, tag = "2")] pub total_successful_requests: u64,
     #[prost(uint64, tag = "3")] pub total_requests_in_progress: u64,
     #[prost(uint64, tag = "4")] pub total_error_requests: u64,
     #[prost(uint64, tag = "8")] pub total_issued_requests: u64,
@@ -509,13 +567,24 @@ message! { FileAccessLog "envoy.extensions.access_loggers.file.v3.FileAccessLog"
     #[prost(string, tag = "1")] pub path: String,
     #[prost(message, optional, tag = "5")] pub log_format: Option<SubstitutionFormatString>,
 } }
+message! { GrpcLogConfig "envoy.extensions.access_loggers.grpc.v3.CommonGrpcAccessLogConfig" {
+    #[prost(string, tag = "1")] pub log_name: String,
+    #[prost(message, optional, tag = "2")] pub grpc_service: Option<GrpcService>,
+    #[prost(enumeration = "ApiVersion", tag = "6")] pub transport_api_version: i32,
+    #[prost(message, repeated, tag = "8")] pub custom_tags: Vec<CustomTag>,
+} }
+message! { TcpGrpcAccessLog "envoy.extensions.access_loggers.grpc.v3.TcpGrpcAccessLogConfig" {
+    #[prost(message, optional, tag = "1")] pub common_config: Option<GrpcLogConfig>,
+} }
 message! { StderrAccessLog "envoy.extensions.access_loggers.stream.v3.StderrAccessLog" {
     #[prost(message, optional, tag = "1")] pub log_format: Option<SubstitutionFormatString>,
 } }
 message! { StdoutAccessLog "envoy.extensions.access_loggers.stream.v3.StdoutAccessLog" {
     #[prost(message, optional, tag = "1")] pub log_format: Option<SubstitutionFormatString>,
 } }
-message! { Router "envoy.extensions.filters.http.router.v3.Router" {} }
+message! { Router "envoy.extensions.filters.http.router.v3.Router" {
+    #[prost(message, repeated, tag = "3")] pub upstream_log: Vec<AccessLog>,
+} }
 message! { TlsInspector "envoy.extensions.filters.listener.tls_inspector.v3.TlsInspector" {} }
 message! { CertificateValidationContext "envoy.extensions.transport_sockets.tls.v3.CertificateValidationContext" {
     #[prost(message, optional, tag = "1")] pub trusted_ca: Option<DataSource>,

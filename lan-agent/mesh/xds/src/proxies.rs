@@ -18,13 +18,17 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{agent_source::AgentSource, gateway_probes::GatewayProbes, metrics::XdsMetrics};
+use crate::{
+    agent_source::AgentSource, failure_logs::FailureTable, gateway_probes::GatewayProbes,
+    metrics::XdsMetrics,
+};
 
 pub(crate) struct Proxies {
     pub(crate) agent: Arc<Agent>,
     pub(crate) resolver: HostResolver,
     pub(crate) probes: GatewayProbes,
     pub(crate) metrics: XdsMetrics,
+    pub(crate) failures: FailureTable,
 
     /// Proxies with the same token share their queries.
     by_token: Mutex<BTreeMap<Secret, AgentApi>>,
@@ -45,6 +49,13 @@ pub(crate) struct RegisteredProxy {
     pub(crate) service: Text,
 }
 
+impl RegisteredProxy {
+    /// The proxies at both ends report what passes the other kinds of gateways.
+    pub(crate) fn reports_traffic(&self) -> bool {
+        [CONNECT_PROXY, INGRESS_GATEWAY].contains(&&*self.kind)
+    }
+}
+
 impl Proxies {
     pub(crate) fn new(agent: Arc<Agent>) -> Self {
         Self {
@@ -52,6 +63,7 @@ impl Proxies {
             resolver: HostResolver::default(),
             probes: GatewayProbes::default(),
             metrics: XdsMetrics::resolve(),
+            failures: FailureTable::default(),
             by_token: Mutex::default(),
             warnings: Mutex::default(),
         }

@@ -1,4 +1,4 @@
-//! The gRPC interface of an agent (`ports.grpc`, `ports.grpc_tls`): its connections and its two methods.
+//! The gRPC interface of an agent (`ports.grpc`, `ports.grpc_tls`): its connections and its three methods.
 //!
 //! Clients send their token as `x-consul-token`. When the agent stops, all connections close at once,
 //! because streams never end by themselves.
@@ -37,7 +37,7 @@ use tonic_prost::ProstCodec;
 use tracing::{debug, error, info, warn};
 
 use crate::{
-    load_reports,
+    failure_logs, load_reports,
     proxies::Proxies,
     session::{self, Responses, START_TIMEOUT},
 };
@@ -45,8 +45,9 @@ use crate::{
 const DELTA_METHOD: &str =
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources";
 const LOAD_METHOD: &str = "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats";
+const LOG_METHOD: &str = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs";
 
-/// Limit for the streams of one connection. Envoy opens two.
+/// Limit for the streams of one connection. Envoy opens up to three.
 const STREAMS_MAX: u32 = 16;
 
 /// A connection is closed if a ping after this time gets no answer within the same time.
@@ -174,6 +175,7 @@ async fn route(proxies: Arc<Proxies>, request: Request<Incoming>) -> Response<Bo
     match request.uri().path() {
         DELTA_METHOD => grpc().streaming(Method(proxies, session::serve, PhantomData), request).await,
         LOAD_METHOD => grpc().streaming(Method(proxies, load_reports::serve, PhantomData), request).await,
+        LOG_METHOD => grpc().streaming(Method(proxies, failure_logs::serve, PhantomData), request).await,
         path => Status::unimplemented(format!(
             "{path} is not supported: Causeway only serves incremental xDS (DELTA_GRPC) and load reports"
         ))

@@ -14,8 +14,8 @@ use tonic::{Code, Status, Streaming};
 use tracing::{info, warn};
 
 use crate::{
-    bootstrap::RELAYS_KEY,
-    config::{self, ProxyConfig},
+    bootstrap::{FAILURE_LOGS_KEY, RELAYS_KEY},
+    config::{self, Features, ProxyConfig},
     delta::{DeltaStream, Rejection},
     inputs::Inputs,
     messages::{DeltaDiscoveryRequest, DeltaDiscoveryResponse, Node},
@@ -76,19 +76,24 @@ pub(crate) async fn serve(
 async fn configure(
     proxies: &Proxies,
     token: Secret,
-    Node { id, metadata }: Node,
+    node: Node,
     stream: &mut DeltaStream,
     (requests, responses): (
         &mut Streaming<DeltaDiscoveryRequest>,
         &Responses<DeltaDiscoveryResponse>,
     ),
 ) -> Result<(), Status> {
-    let client = ProxyClient { id, token };
-    proxies.authorize(&client).await?;
+    let client = ProxyClient { id: node.id.clone(), token };
+    let proxy = proxies.authorize(&client).await?;
+    let logs_failures = proxy.reports_traffic() && has_key(&node, FAILURE_LOGS_KEY);
+    let features = Features {
+        has_relays: has_key(&node, RELAYS_KEY),
+        log_token: logs_failures.then(|| client.token.clone()),
+    };
+
     let api = proxies.api(&client.token);
-    let has_relays = metadata.is_some_and(|metadata| metadata.fields.contains_key(RELAYS_KEY));
     let inputs = Inputs::new(api, proxies.resolver.clone(), proxies.probes.clone());
-    let mut configs = config::watch(client.id.clone(), has_relays, inputs);
+    let mut configs = config::watch(client.id.clone(), features, inputs);
     let mut session = Session { proxies, client, stream, logged: Vec::new() };
     let mut checks = interval(CHECK_INTERVAL);
     proxies.metrics.streams.increment(1);
@@ -114,6 +119,11 @@ async fn configure(
             _ = checks.tick() => session.stream.retry_rejected(),
         }
     }
+}
+
+/// Returns whether the bootstrap file of an Envoy has set a key in its metadata.
+pub(crate) fn has_key(node: &Node, key: &str) -> bool {
+    node.metadata.as_ref().is_some_and(|metadata| metadata.fields.contains_key(key))
 }
 
 impl Session<'_> {

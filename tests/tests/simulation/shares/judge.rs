@@ -10,6 +10,7 @@
 //! | useful | `by_capacity` serves nearly as much as the best possible distribution |
 //! | no dead end | Callers get a healthy instance if there is one and else the last known ones, a health URL says 200, and all lookups return after the repair |
 //! | true | The status, the forecast, "drained" and the health URL say what callers get |
+//! | signals | A service has a finding exactly if blocked paths, errors or hanging instances would fail its callers |
 //! | no memory | Restarts of servers and short pauses change no share |
 //!
 //! A failure prints its story, without the steps that do not matter.
@@ -85,6 +86,19 @@ fn callers_are_served_through_every_kind_of_incident() {
     }
 }
 
+/// The other days only have this incident once.
+#[test]
+fn callers_get_no_false_yes_from_hidden_faults() {
+    for seed in seeds::of(0..1) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let incidents = Vec::from_iter(
+            (0..DATACENTERS).map(|dc| Some(Incident::HiddenFaults(dc, rng.random()))),
+        );
+        let failures = day::run(seed, &[], &incidents).violations;
+        assert!(failures.is_empty(), "{failures:#?}");
+    }
+}
+
 /// Returns what happens after each period. The first half of the day has no incidents, so that the services have a history.
 fn incidents(rng: &mut SmallRng) -> Vec<Option<Incident>> {
     let calm = vec![None; PERIODS / 2];
@@ -107,6 +121,7 @@ fn all_incidents(rng: &mut SmallRng) -> Vec<Incident> {
         Incident::Pause,
     ];
     incidents.extend(kinds.map(|kind| kind(rng.random_range(0..DATACENTERS))));
+    incidents.push(Incident::HiddenFaults(rng.random_range(0..DATACENTERS), rng.random()));
     incidents.shuffle(rng);
     incidents
 }
@@ -119,6 +134,9 @@ fn shrink(
     incidents: &[Option<Incident>],
     found: &Violation,
 ) -> Violation {
+    if found.property == Property::Signals {
+        return found.clone();
+    }
     let shortest = |stories: &[Story], incidents: &[Option<Incident>]| {
         let violations = day::run(seed, stories, incidents).violations.into_iter();
         let same = violations.filter(|it| it.property == found.property);

@@ -35,10 +35,14 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
     let mut objections: Vec<Finding> = Vec::new();
     for mut finding in findings(facts).into_iter().filter(|it| it.accepted.is_none()) {
         let forbids = match finding.rule {
-            ReadinessRule::Nowhere
-            | ReadinessRule::Unconfirmed
-            | ReadinessRule::Path
-            | ReadinessRule::Errors => is_drained(&finding.subject),
+            ReadinessRule::Nowhere | ReadinessRule::Unconfirmed | ReadinessRule::Path => {
+                is_drained(&finding.subject)
+            }
+            // Any token can claim errors or fill its share of a table. That must not block a drain.
+            ReadinessRule::Errors => {
+                is_drained(&finding.subject) && finding.answer == Readiness::No
+            }
+            ReadinessRule::Overflow => false,
             ReadinessRule::Capacity => {
                 let is_low = finding.use_max.is_some_and(|max| max < DRAINED_USE_MIN);
                 is_drained(&finding.subject) && (finding.answer == Readiness::No || is_low)

@@ -65,10 +65,10 @@ type Memories = Mutex<BTreeMap<Datacenter, DrainMemory>>;
 
 #[derive(Default)]
 struct DrainMemory {
-    /// The version of the drain that the last check has seen or tried to store. If the stored
-    /// version differs, usually because of an operator's request, `objections`, `stranded_lookup`
-    /// and the expected numbers in `receivers` are reset.
+    /// The version of the drain that the last check has seen.
     version: u64,
+    /// The last change that the coordinator has tried to store. The write may have failed, or may still be applied.
+    attempted: Option<DatacenterDrain>,
     receivers: ReceiverWatch,
     /// Whether, in the last forecast, the drained datacenter had enough healthy instances of the
     /// drain's services to take their lookups back. Cleared while its health forbids a return.
@@ -176,7 +176,9 @@ impl DrainCoordinator {
                 let mut memories = memories.lock();
                 let memory = memories.entry(drain.datacenter.clone()).or_default();
                 let next = next(drain, &in_place(|| self.facts(view, drain, memory)), now_ms);
-                memory.version = next.as_ref().unwrap_or(drain).version;
+                if next.is_some() {
+                    memory.attempted.clone_from(&next);
+                }
                 next
             };
             if let Some(next) = next {
@@ -202,11 +204,7 @@ impl DrainCoordinator {
     ) -> DrainFacts {
         let dc = &drain.datacenter;
         let health = view.health(&drain.datacenter);
-        if memory.version != drain.version {
-            memory.receivers.reset();
-            memory.objections = ObjectionWatch::default();
-            memory.stranded_lookup = None;
-        }
+        memory.follow(drain);
         if health_obstacle(dc, health).is_some() {
             memory.has_instances = false;
         }
@@ -321,6 +319,16 @@ impl DrainCoordinator {
 }
 
 impl DrainMemory {
+    /// Begins the watches anew if somebody else has changed the drain, usually an operator.
+    fn follow(&mut self, drain: &DatacenterDrain) {
+        if self.version != drain.version && self.attempted.as_ref() != Some(drain) {
+            self.receivers.reset();
+            self.objections = ObjectionWatch::default();
+            self.stranded_lookup = None;
+        }
+        self.version = drain.version;
+    }
+
     /// Updates the memory from a new forecast. Returns the text and details of a timeline event if the
     /// datacenter has become drained, or turns out to still answer lookups after the last step.
     fn update(
@@ -360,4 +368,24 @@ fn coordinator(view: &FederationView) -> Option<&Datacenter> {
         |dc: &Datacenter| view.rules().drains().get(dc).is_some_and(|it| it.is_active());
     let healthy = view.datacenters().iter().filter(|dc| dc.health == DatacenterHealth::Healthy);
     healthy.map(|dc| &dc.name).min_by_key(|dc| (is_drained(dc), *dc))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failover::fixture::dc;
+
+    #[test]
+    fn only_the_change_of_an_operator_resets_the_watches() {
+        let stored = DatacenterDrain { version: 1, ..DatacenterDrain::new(dc(2)) };
+        let paused = DatacenterDrain { version: 2, paused: "errors".to_owned(), ..stored.clone() };
+        let resumed = DatacenterDrain { version: 2, ..stored.clone() };
+        for (found, is_kept) in [(&stored, true), (&paused, true), (&resumed, false)] {
+            let mut memory =
+                DrainMemory { version: 1, attempted: Some(paused.clone()), ..Default::default() };
+            memory.objections.result = RuleCheck::Refused("errors".to_owned());
+            memory.follow(found);
+            assert_eq!(memory.objections.result != RuleCheck::Unknown, is_kept);
+        }
+    }
 }

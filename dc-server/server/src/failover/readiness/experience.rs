@@ -3,7 +3,7 @@
 //! Callers may be unable to connect (rule `path`), or their requests may fail (rule `errors`). A
 //! *path* leads from the callers' datacenter to the instances of a service in another datacenter.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use answers::{
     forecast::{CallerReport, FailedPath, ServiceReport},
@@ -13,16 +13,12 @@ use api::catalog::{Text, fold};
 use topology::Datacenter;
 
 use super::{Finding, ReadinessFacts, ReadinessRule};
-use crate::failover::signals::evidence::{CLEARLY_WORSE, Evidence};
-
-/// How many samples (periods of reported requests) in a row must have errors before instances that
-/// would take over are a finding. Their error rate must also be clearly worse than that of the
-/// examined datacenter. Moving lookups because of errors needs three samples, but pausing a drain
-/// costs less, so the finding comes one sample sooner.
-const ERROR_SAMPLES: usize = 2;
+use crate::failover::{
+    signals::evidence::{Evidence, ReceiverErrors},
+    usage::requests::traffic_to,
+};
 
 pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> BTreeSet<Finding> {
-    let finding = |rule, text: String| Finding::new(Readiness::No, rule, &service.service, &text);
     let is_user =
         |it: &&CallerReport| it.answers.uses(facts.dc.as_str()) || it.answers.has_left(facts.dc);
     let mut findings = BTreeSet::new();
@@ -32,26 +28,55 @@ pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> B
                 let text = format!(
                     "callers in {callers} cannot reach its instances in {datacenter}: {error}"
                 );
-                findings.insert(finding(ReadinessRule::Path, text));
+                findings.insert(Finding::new(
+                    Readiness::No,
+                    ReadinessRule::Path,
+                    &service.service,
+                    &text,
+                ));
             }
         }
-        let usual = evidence(facts, callers, &service.service, facts.dc).last_known_rate();
+        let replaced = evidence(facts, callers, &service.service, facts.dc);
         let receivers =
             answers.then.iter().chain(answers.drained.iter().flat_map(|it| &it.instances));
         for receiver in receivers.filter(|it| it.datacenter != *facts.dc) {
-            let rate = evidence(facts, callers, &receiver.service, &receiver.datacenter)
-                .lasting_errors(ERROR_SAMPLES);
-            if let Some(rate) = rate.ok().filter(|rate| *rate > usual * CLEARLY_WORSE) {
-                let dc = &receiver.datacenter;
-                let percent = (rate * 100.0).round();
-                let text = format!(
-                    "its instances in {dc} would take over, and fail {percent} % of their requests"
-                );
-                findings.insert(finding(ReadinessRule::Errors, text));
+            let evidence = evidence(facts, callers, &receiver.service, &receiver.datacenter);
+            if let Some(errors) = evidence.errors_beyond(&replaced) {
+                findings.insert(errors_finding(&service.service, &receiver.datacenter, errors));
             }
         }
     }
     findings
+}
+
+fn errors_finding(service: &str, dc: &Datacenter, errors: ReceiverErrors) -> Finding {
+    let percent = |rate: f64| (rate * 100.0).round();
+    let (answer, rule, text) = match errors {
+        ReceiverErrors::Confirmed(rate) => (
+            Readiness::No,
+            ReadinessRule::Errors,
+            format!("fail {} % of their requests", percent(rate)),
+        ),
+        ReceiverErrors::LastKnown(rate) => (
+            Readiness::Unknown,
+            ReadinessRule::Unconfirmed,
+            format!("no report shows that they have recovered from {} % errors", percent(rate)),
+        ),
+        ReceiverErrors::Claimed(rate) => (
+            Readiness::Unknown,
+            ReadinessRule::Errors,
+            format!(
+                "a report that is not confirmed says that {} % of their requests fail",
+                percent(rate)
+            ),
+        ),
+    };
+    Finding::new(
+        answer,
+        rule,
+        service,
+        &format!("its instances in {dc} would take over, and {text}"),
+    )
 }
 
 /// Returns the error reports about `service` in `dc` that count for the callers in the datacenter
@@ -66,10 +91,41 @@ fn evidence(
     let key = (fold(service), dc.clone());
     let reported_in = |place: &Datacenter| {
         let targets = &facts.usage.get(place)?.as_ref().ok()?.errors;
-        targets.iter().find(|target| target.key == key).map(|target| &*target.observers)
+        targets.iter().find(|target| target.key == key)
     };
-    let remote = reported_in(dc).filter(|_| dc != callers);
-    Evidence::new(reported_in(callers).unwrap_or_default(), remote.unwrap_or_default())
+    Evidence::of_all(BTreeSet::from([callers, dc]).into_iter().filter_map(reported_in))
+}
+
+/// Returns texts for the report's list of what is not checked, about the services whose requests proxies report: the
+/// failures that these proxies cannot see, and the receivers about which nothing is reported.
+pub(super) fn unreported_errors(facts: &ReadinessFacts<'_>) -> Vec<String> {
+    let mut gaps: BTreeMap<&str, BTreeSet<Text>> = BTreeMap::new();
+    for totals in facts.usage.values().flatten().map(|usage| &usage.traffic) {
+        for (service, traffic) in totals.outbound.values().flatten() {
+            if let Some(gap) = traffic.counts.coverage.not_checked() {
+                gaps.entry(gap).or_default().insert(service.clone());
+            }
+        }
+    }
+
+    let traffic =
+        BTreeMap::from_iter(facts.usage.keys().map(|dc| (dc, traffic_to(dc, facts.usage))));
+    let has_requests = |dc: &Datacenter, service: &Text| {
+        traffic.get(dc).and_then(|it| it.get(&fold(service))).is_some_and(|it| it.per_minute > 0)
+    };
+    for service in facts.failover.services.iter().filter(|it| has_requests(facts.dc, &it.service)) {
+        let mut receivers = service.all_lookups().flat_map(|caller| &caller.answers.then);
+        if receivers.any(|it| !has_requests(&it.datacenter, &it.service)) {
+            let gap = "errors of instances that would take over, because no requests to them are reported";
+            gaps.entry(gap).or_default().insert(service.service.clone());
+        }
+    }
+
+    let describe = |(gap, services): (&str, BTreeSet<Text>)| match services.len() {
+        1 => format!("{gap} (1 service)"),
+        count => format!("{gap} ({count} services)"),
+    };
+    gaps.into_iter().map(describe).collect()
 }
 
 /// Returns texts for the report's list of what is not checked: one for each datacenter with
@@ -82,12 +138,17 @@ pub(super) fn untested_paths(facts: &ReadinessFacts<'_>) -> Vec<String> {
         match usage.as_ref().map(|usage| usage.paths.unwrap_or_default()) {
             Ok(coverage) if coverage.agents == 0 => without_agents.push(dc.as_str()),
             Ok(coverage) if coverage.untested > 0 => {
-                let cause = match coverage.denied {
-                    0 => String::new(),
-                    denied => format!(
-                        " (for {denied}, the agent token needs service:read in the other datacenter)"
+                let causes = [
+                    (coverage.denied, "the agent token needs service:read in the other datacenter"),
+                    (
+                        coverage.skipped,
+                        "all addresses are link-local or outside of path_checks.networks",
                     ),
-                };
+                ];
+                let causes = causes.into_iter().filter(|(count, _)| *count > 0);
+                let cause = String::from_iter(
+                    causes.map(|(count, cause)| format!(" (for {count}, {cause})")),
+                );
                 texts.push(format!(
                     "{} of {} paths from {dc}{cause}",
                     coverage.untested, coverage.paths

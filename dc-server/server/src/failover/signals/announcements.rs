@@ -11,14 +11,13 @@ use topology::Datacenter;
 use tracing::{info, warn};
 use wan_federation::health::timeline::{TimelineEventKind, TimelineNote};
 
-use super::{error_moves::MoveNote, error_table::STATUS_WINDOW, requests::is_registered};
+use super::{error_moves::MoveNote, observer_series::STATUS_WINDOW, requests::is_registered};
 use crate::{
     failover::{Failover, view::FederationView},
     metrics::SignalMetrics,
 };
 
-/// Maximum number of targets with metrics of their own. A limit is needed because a process never removes a
-/// series.
+/// Maximum number of targets with metrics of their own. Those with errors come first, and those without requests last.
 const METRIC_TARGETS_MAX: usize = 2000;
 
 /// Maximum number of services that a timeline event names.
@@ -50,14 +49,25 @@ impl Announcements {
     }
 
     pub(super) fn update_metrics(&mut self, failover: &Failover, view: &FederationView) {
-        let mut silent = self.targets.clone();
-        for (key, recent) in failover.signals.errors.lock().recent(failover.start.elapsed()) {
-            let is_new = !silent.remove(key);
-            if is_new && (self.targets.len() >= METRIC_TARGETS_MAX || !is_registered(view, key)) {
-                continue;
-            }
-            self.targets.insert(key.clone());
-            let counts = if recent.callers.is_empty() { recent.instances } else { recent.callers };
+        let table = failover.signals.errors.lock();
+        let recent = table.recent(failover.start.elapsed()).map(|(key, recent)| {
+            (key.clone(), if recent.callers.is_empty() { recent.instances } else { recent.callers })
+        });
+        let mut rates = BTreeMap::from_iter(recent);
+        drop(table);
+        for key in self.targets.iter().filter(|key| is_registered(view, key)) {
+            rates.entry(key.clone()).or_default();
+        }
+
+        let mut rates = Vec::from_iter(rates);
+        if rates.len() > METRIC_TARGETS_MAX {
+            host::metrics::count_overflow("error_metrics");
+            rates.sort_by_key(|(key, it)| {
+                (it.errors == 0, it.is_empty(), !self.targets.contains(key))
+            });
+            rates.truncate(METRIC_TARGETS_MAX);
+        }
+        for (key, counts) in &rates {
             let per_second = counts.requests as f64 / STATUS_WINDOW.as_secs_f64();
             self.set_rates(
                 key,
@@ -66,8 +76,25 @@ impl Announcements {
                 counts.latency_ms().unwrap_or(0.0),
             );
         }
-        silent.iter().for_each(|key| self.set_rates(key, 0.0, 0.0, 0.0));
-        self.datacenters.extend(view.datacenters()[1..].iter().map(|dc| dc.name.clone()));
+
+        let before =
+            std::mem::replace(&mut self.targets, rates.into_iter().map(|(key, _)| key).collect());
+        for key in before.difference(&self.targets) {
+            self.set_rates(key, 0.0, 0.0, 0.0);
+            let SignalMetrics { requests, errors, latency, .. } = &self.metrics;
+            for series in [requests, errors, latency] {
+                series.remove([&*key.0, key.1.as_str()]);
+            }
+        }
+        self.update_failed_paths(view);
+    }
+
+    fn update_failed_paths(&mut self, view: &FederationView) {
+        let remote = view.datacenters()[1..].iter().map(|dc| dc.name.clone()).collect();
+        for dc in std::mem::replace(&mut self.datacenters, remote).difference(&self.datacenters) {
+            self.metrics.failed_paths.with([dc.as_str()]).set(0.0);
+            self.metrics.failed_paths.remove([dc.as_str()]);
+        }
         for dc in &self.datacenters {
             let failed = view
                 .rules()
@@ -108,7 +135,9 @@ impl Announcements {
             let text = match (&before.path, &after.path) {
                 (None, Some(failure)) => {
                     warn!(%service, %dc, error = &*failure.error, "callers cannot reach the instances that would take over");
-                    format!("callers in {home} cannot reach instances in {dc}")
+                    let callers =
+                        if failure.agents.is_empty() { "some callers" } else { "callers" };
+                    format!("{callers} in {home} cannot reach instances in {dc}")
                 }
                 (Some(_), None) => {
                     info!(%service, %dc, "the path does not fail any more");
@@ -122,8 +151,13 @@ impl Announcements {
         for ((service, dc), note) in
             notes.iter().filter(|(key, note)| note.is_proven() && before.get(*key) != Some(*note))
         {
-            warn!(%service, %dc, action = %note, "instances answer with errors");
-            let text = format!("instances in {dc} answer callers in {home} with errors; {note}");
+            let text = if *note == MoveNote::Unreported {
+                warn!(%service, %dc, "lookups move back, because no more errors or successes are reported");
+                format!("instances in {dc} answered callers in {home} with errors; {note}")
+            } else {
+                warn!(%service, %dc, action = %note, "instances answer with errors");
+                format!("instances in {dc} answer callers in {home} with errors; {note}")
+            };
             events.entry((dc, text)).or_default().push(service);
         }
         let Some(federation) = &failover.federation else { return };

@@ -18,7 +18,7 @@ use std::time::Duration;
 use api::failover_policy::{ErrorResponse, FailoverPolicy};
 use state::caller_limits::{ErrorMove, MoveStage};
 
-use super::evidence::{Doubt, Evidence, SAMPLES_MAX};
+use super::evidence::{Doubt, Evidence, Observer, Outlook, SAMPLES_MAX};
 use crate::failover::{
     ceiling::TargetStatus,
     shares::{EPSILON, divide},
@@ -45,9 +45,10 @@ pub(super) struct MoveFacts<'a> {
     pub(super) evidence: &'a [Evidence],
     /// The index in `statuses` of the target that lookups may move away from.
     pub(super) source: usize,
-    /// Whether the limits on simultaneous moves permit this move. For a new move, it is also
-    /// `false` if the source has no remaining errors.
+    /// Whether the limits on simultaneous moves permit a new move.
     pub(super) has_room: bool,
+    /// Whether reports about the service have stopped altogether.
+    pub(super) is_unreported: bool,
     /// The time since this leader first saw the move in its present state; 0 without a move.
     pub(super) unchanged_for: Duration,
 }
@@ -79,6 +80,8 @@ pub(super) enum MoveNote {
     Stopped,
     #[display("an operator has ended the move")]
     Ended,
+    #[display("the move has ended, because no more reports arrive")]
+    Unreported,
 }
 
 impl MoveNote {
@@ -101,9 +104,16 @@ pub(super) fn next(
         let first = ErrorMove { percent: STEPS[0], stage: MoveStage::Moving };
         return ((note == Some(MoveNote::Moving)).then_some(first), note);
     };
-    let next = facts.evidence[facts.source]
-        .remaining_errors()
-        .and_then(|rate| advance(known, rate, facts));
+    let next = match facts.evidence[facts.source].outlook(Observer::has_recovered) {
+        Outlook::Errors(rate) => advance(known, rate, facts),
+        Outlook::Recovered { .. } => None,
+        Outlook::Undecided if facts.is_unreported => {
+            return (None, (known.percent < 100).then_some(MoveNote::Unreported));
+        }
+        Outlook::Undecided => {
+            Some(known).filter(|it| it.percent < 100 || facts.unchanged_for < RETRY_AFTER)
+        }
+    };
     let note = next.map(|ErrorMove { percent, stage }| match stage {
         MoveStage::Moving => match next_step(percent) {
             None => MoveNote::Moved,
@@ -128,6 +138,11 @@ fn begin(facts: &MoveFacts<'_>) -> Option<MoveNote> {
         Err(Doubt::NoMajority) => return Some(MoveNote::NoMajority),
         Err(Doubt::Unconfirmed) => return Some(MoveNote::Unconfirmed),
     };
+    // The samples may still have errors when a long run of successes already shows their end.
+    if !matches!(facts.evidence[facts.source].outlook(Observer::has_recovered), Outlook::Errors(_))
+    {
+        return None;
+    }
     let receivers = facts.receivers(100, STEPS[0]);
     // While another target's lookups have moved, these errors may be an overload from that move. Passing it
     // on would overload the next datacenter.

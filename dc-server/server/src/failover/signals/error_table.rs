@@ -1,13 +1,13 @@
-//! Collects in samples the requests and errors that proxies report for each *target*: the instances
-//! of a service in one datacenter. A pure state machine; `now` is the time since the start of the
-//! server.
+//! The requests and errors that proxies report for each *target*: the instances of a service in one datacenter. A pure
+//! state machine; `now` is the time since the start of the server.
 //!
-//! Each *observer* of a target has its own samples: the instances of the service, and each service that calls them. A
-//! sample ends when it has [`SAMPLE_REQUESTS_MIN`] requests and covers the period of a report. So a quiet service has
-//! long samples, and is judged more slowly instead of less reliably.
+//! Each *observer* of a target has its own samples: the instances of the service, and each service that calls them.
+//!
+//! Reports may name any service, and any token may send many. So only targets with instances are kept, silent observers
+//! leave first, and each token has a quota. What a service reports about itself always has room.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
@@ -15,58 +15,60 @@ use api::{
     catalog::{Text, fold},
     rpc::mesh::{RequestCounts, TrafficReport},
 };
+use host::metrics::count_overflow;
 use state::{caller_limits::LimitKey, catalog::FoldedKey};
-use topology::{Datacenter, duration::millis};
+use topology::Datacenter;
 
-use super::evidence::{ErrorSample, Observer, Reporter, SAMPLES_MAX, TargetObservers};
-
-/// Minimum number of requests in a sample. With fewer, chance would decide whether a sample has errors.
-const SAMPLE_REQUESTS_MIN: u64 = 30;
-
-/// How often proxies report.
-const REPORT_PERIOD: Duration = Duration::from_secs(5);
-
-/// Minimum duration of a sample. It is slightly below [`REPORT_PERIOD`], so that a report that arrives a
-/// little early still ends a sample.
-const SAMPLE_TIME_MIN: Duration = Duration::from_millis(4500);
-
-/// After this time without requests, an observer no longer counts as current, and its next report begins a new
-/// series.
-const SILENCE_MAX: Duration = Duration::from_secs(2 * 60);
+use super::{
+    evidence::{ERROR_RATE_MIN, Reporter, TargetObservers},
+    observer_series::{ObserverSeries, SILENCE_MAX},
+};
 
 /// How long a silent observer is remembered. A drain needs the old error rate of the drained datacenter, which
 /// gets no requests any more, to compare the receivers with it.
 const MEMORY: Duration = Duration::from_secs(60 * 60);
 
-/// The recent period that the error rates in the status and the metrics cover.
-pub(super) const STATUS_WINDOW: Duration = Duration::from_secs(30);
-
-/// Maximum number of observers of all targets, which take about 100 MiB.
+/// Maximum number of callers of all targets, which take about 100 MiB.
 const OBSERVERS_MAX: usize = 200_000;
-/// Maximum number of observers (services that report errors of a target) for one token that may not
-/// write all services. It leaves room for the reports of other tokens.
+/// Maximum number of observers for one token that may not write all services. It leaves room for other tokens.
 const TOKEN_OBSERVERS_MAX: usize = 20_000;
-/// Maximum number of observers of one target. The service's own reports are accepted even beyond it.
+/// Maximum number of callers of one target.
 const TARGET_OBSERVERS_MAX: usize = 64;
-/// Maximum number of observers of one target for one token that may not write all services.
+/// Maximum number of callers of one target for one token that may not write all services.
 const TARGET_TOKEN_OBSERVERS_MAX: usize = 8;
+
+/// Maximum number of targets with errors that the leader examines, and tells other datacenters about.
+pub(super) const TARGETS_MAX: usize = 512;
+
+/// The observers of a target, by the name of the calling service. The target's own instances have the empty name.
+type Observers = BTreeMap<FoldedKey, ObserverSeries>;
 
 #[derive(Debug, Default)]
 pub(super) struct ErrorTable {
-    /// The observers of each target, by the name of the calling service. The target's own instances have the
-    /// empty name.
-    targets: BTreeMap<LimitKey, BTreeMap<FoldedKey, ObserverSeries>>,
-    /// The targets with an observer whose last sample has errors. Targets that have recovered remain
-    /// until the next call of `suspects`.
-    suspects: BTreeSet<LimitKey>,
-    /// How many of the observers in `targets` each token has created. All trusted tokens share one
-    /// entry.
+    targets: BTreeMap<LimitKey, Observers>,
+    /// The targets with an observer whose latest requests have errors, and the token of such an observer.
+    suspects: BTreeMap<LimitKey, (Suspicion, Reporter)>,
+    /// The suspects in the order of their importance; `None` if they have changed since.
+    ranking: Option<Vec<(LimitKey, Suspicion)>>,
+    /// How many of the observers in `targets` each token has created. All trusted tokens share one entry.
     created: BTreeMap<Reporter, usize>,
     /// The total number of observers in `targets`.
     observers: usize,
+    /// The services of which errors found no room, and when that last happened.
+    dropped: BTreeMap<FoldedKey, Duration>,
 }
 
-/// The requests to a target in the [`STATUS_WINDOW`].
+/// How much the errors of a target matter, the most first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Suspicion {
+    /// The service itself, a trusted token or two tokens report them.
+    Confirmed,
+    Unconfirmed,
+    /// Their observers have become silent.
+    Past,
+}
+
+/// The requests to a target in the status window, with the cancelled ones resolved.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct RecentCounts {
     /// The requests that local callers report having sent to the target.
@@ -75,184 +77,216 @@ pub(super) struct RecentCounts {
     pub(super) instances: RequestCounts,
 }
 
-#[derive(Debug)]
-struct ObserverSeries {
-    /// The token whose report created this observer, and against whose limits it counts.
-    creator: Reporter,
-    /// The completed samples, newest first; at most [`SAMPLES_MAX`].
-    samples: VecDeque<Sample>,
-    /// The sample that is still collecting reports.
-    open: Sample,
-    /// The number of requests since the last report with an error.
-    clean_requests: u64,
-    /// The reports within the [`STATUS_WINDOW`] before the last report, oldest first. Reports of
-    /// the same period share one entry, which has the time of the first.
-    recent: VecDeque<(Duration, RequestCounts)>,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Sample {
-    /// When the sample began, as time since the start of the server.
-    began: Duration,
-    /// When the last report of the sample arrived.
-    ended: Duration,
-    counts: RequestCounts,
-    /// The token of the report with the most errors, and the number of those errors. The sample is attributed
-    /// to this token, so that false reports cannot hide behind honest ones of another token for the same
-    /// service.
-    source: (Reporter, u64),
-}
-
 impl ErrorTable {
     pub(super) fn record(
         &mut self,
         home: &Datacenter,
         report: &TrafficReport,
         reporter: Reporter,
+        has_instances: impl Fn(&LimitKey) -> bool,
         now: Duration,
     ) {
         let caller = fold(&report.service);
-        let inbound = ((caller.clone(), home.clone()), Text::default(), report.inbound.counts);
+        let own = (caller.clone(), home.clone());
+        let inbound = (own.clone(), Text::default(), report.inbound.counts);
         let upstreams = report.upstreams.iter().map(|(dc, service, traffic)| {
             ((fold(service), dc.clone()), caller.clone(), traffic.counts)
         });
-        for (key, observer, counts) in
-            upstreams.chain([inbound]).filter(|(_, _, counts)| !counts.is_empty())
-        {
-            let Some(series) = self.series(&key, observer, reporter, now) else { continue };
-            if series.add(counts, reporter, now) && series.has_errors() {
-                self.suspects.insert(key);
+
+        for (key, observer, counts) in upstreams.chain([inbound]) {
+            let known = self.targets.get(&key);
+            if known.is_none_or(|observers| !observers.contains_key(&observer)) {
+                if counts.is_empty() || (known.is_none() && !has_instances(&key)) {
+                    continue;
+                }
+                let has_errors = counts.resolve_cancelled().error_rate() >= ERROR_RATE_MIN;
+                let is_own = is_own(&observer, &key);
+                let is_over_quota = !is_own && self.is_over_quota(reporter, 1.0);
+                if is_over_quota || (!is_own && self.observers >= OBSERVERS_MAX) {
+                    count_overflow("error_reports");
+                    // A token that exceeds its own quota only casts doubt on its own service.
+                    let affected = if is_over_quota { &own } else { &key };
+                    if has_errors && has_instances(affected) {
+                        self.dropped.insert(affected.0.clone(), now);
+                    }
+                    continue;
+                }
+                if !is_own && !self.make_room(&key, reporter, has_errors, now) {
+                    continue;
+                }
+                *self.created.entry(reporter).or_default() += 1;
+                self.observers += 1;
+            }
+
+            let observers = self.targets.entry(key.clone()).or_default();
+            let series =
+                observers.entry(observer).or_insert_with(|| ObserverSeries::new(reporter, now));
+            series.add(counts, reporter, now);
+            if series.has_errors() || self.suspects.contains_key(&key) {
+                self.update_suspect(key, now);
             }
         }
     }
 
-    /// Returns the series of an observer, and creates it if it is new; `None` if a limit leaves no room for it.
-    /// `observer` is the name of the calling service, or empty for the target's own instances.
-    fn series(
+    /// Returns whether a token has used this `part` of its quota.
+    fn is_over_quota(&self, reporter: Reporter, part: f64) -> bool {
+        let created = self.created.get(&reporter).copied().unwrap_or(0);
+        reporter != Reporter::Trusted && created as f64 >= part * TOKEN_OBSERVERS_MAX as f64
+    }
+
+    /// Returns whether a target has room for a new caller. If it is full, a silent caller leaves, or one without errors if
+    /// the new one has errors. So a rejected caller would only have repeated what others report.
+    fn make_room(
         &mut self,
         key: &LimitKey,
-        observer: FoldedKey,
         reporter: Reporter,
+        has_errors: bool,
         now: Duration,
-    ) -> Option<&mut ObserverSeries> {
-        let known = self.targets.get(key);
-        if known.is_none_or(|observers| !observers.contains_key(&observer)) {
-            let peers = || known.into_iter().flat_map(BTreeMap::values);
-            let is_own = observer.is_empty() || observer == key.0;
-            let token_has_room = reporter == Reporter::Trusted
-                || (self.created.get(&reporter).is_none_or(|it| *it < TOKEN_OBSERVERS_MAX)
-                    && peers().filter(|it| it.creator == reporter).count()
-                        < TARGET_TOKEN_OBSERVERS_MAX);
-            let has_room = self.observers < OBSERVERS_MAX
-                && (is_own || peers().count() < TARGET_OBSERVERS_MAX);
-            if !(token_has_room && has_room) {
-                return None;
-            }
-            *self.created.entry(reporter).or_default() += 1;
-            self.observers += 1;
+    ) -> bool {
+        let Some(observers) = self.targets.get_mut(key) else { return true };
+        let callers = || observers.iter().filter(|(name, _)| !is_own(name, key));
+        let is_token_full = reporter != Reporter::Trusted
+            && callers().filter(|(_, it)| it.creator == reporter).count()
+                >= TARGET_TOKEN_OBSERVERS_MAX;
+        if !is_token_full && callers().count() < TARGET_OBSERVERS_MAX {
+            return true;
         }
-        let observers = self.targets.entry(key.clone()).or_default();
-        Some(observers.entry(observer).or_insert_with(|| ObserverSeries::new(reporter, now)))
+
+        count_overflow("error_reports");
+        let may_leave = |it: &ObserverSeries| {
+            (!is_token_full || it.creator == reporter)
+                && (!it.is_current(now) || (has_errors && !it.has_errors()))
+        };
+        let oldest =
+            callers().filter(|(_, it)| may_leave(it)).min_by_key(|(_, it)| it.last_request());
+        let Some((name, creator)) = oldest.map(|(name, it)| (name.clone(), it.creator)) else {
+            return false;
+        };
+        observers.remove(&name);
+        self.created.entry(creator).and_modify(|count| *count -= 1);
+        self.observers -= 1;
+        true
     }
 
-    /// Forgets the observers that have been silent for `MEMORY`.
-    pub(super) fn expire(&mut self, now: Duration) {
-        self.created.clear();
-        self.targets.retain(|_, observers| {
-            observers.retain(|_, series| now < series.open.ended + MEMORY);
-            observers.values().for_each(|it| *self.created.entry(it.creator).or_default() += 1);
+    fn update_suspect(&mut self, key: LimitKey, now: Duration) {
+        let observers = self.targets.get(&key).into_iter().flatten();
+        let (current, silent): (Vec<_>, Vec<_>) =
+            observers.filter(|(_, it)| it.has_errors()).partition(|(_, it)| it.is_current(now));
+        let reporters = BTreeSet::from_iter(current.iter().map(|(_, it)| it.reporter()));
+        let is_confirmed = reporters.len() >= 2
+            || reporters.contains(&Reporter::Trusted)
+            || current.iter().any(|(name, _)| is_own(name, &key));
+
+        let suspect = match (reporters.first(), silent.first()) {
+            (Some(reporter), _) if is_confirmed => Some((Suspicion::Confirmed, *reporter)),
+            (Some(reporter), _) => Some((Suspicion::Unconfirmed, *reporter)),
+            (None, Some((_, series))) => Some((Suspicion::Past, series.reporter())),
+            (None, None) => None,
+        };
+        let before = match suspect {
+            Some(suspect) => self.suspects.insert(key, suspect),
+            None => self.suspects.remove(&key),
+        };
+        if before != suspect {
+            self.ranking = None;
+        }
+    }
+
+    /// Forgets the targets without instances, and the observers that have been silent for `MEMORY`. Where room is getting
+    /// short, all silent observers leave.
+    pub(super) fn expire(&mut self, has_instances: impl Fn(&LimitKey) -> bool, now: Duration) {
+        let mut targets = std::mem::take(&mut self.targets);
+        let mut created = BTreeMap::new();
+        let is_crowded = self.observers * 2 >= OBSERVERS_MAX;
+        targets.retain(|key, observers| {
+            let has_instances = has_instances(key);
+            observers.retain(|_, series| {
+                let is_short = is_crowded || self.is_over_quota(series.creator, 0.5);
+                let is_remembered = !is_short && now < series.reported_at + MEMORY;
+                has_instances && (is_remembered || series.is_current(now))
+            });
+            observers.values().for_each(|it| *created.entry(it.creator).or_default() += 1);
             !observers.is_empty()
         });
-        self.observers = self.created.values().sum();
+        self.targets = targets;
+        self.observers = created.values().sum();
+        self.created = created;
+
+        for key in Vec::from_iter(self.suspects.keys().cloned()) {
+            self.update_suspect(key, now);
+        }
+        self.dropped.retain(|_, at| now < *at + SILENCE_MAX);
     }
 
-    /// Returns the targets with an observer whose last sample has errors, even if that observer has
-    /// become silent.
+    /// Returns at most `TARGETS_MAX` targets whose latest requests have errors, even if these are old.
     pub(super) fn suspects(&mut self) -> impl Iterator<Item = &LimitKey> {
-        let observers =
-            |key: &LimitKey| self.targets.get(key).into_iter().flat_map(BTreeMap::values);
-        self.suspects.retain(|key| observers(key).any(ObserverSeries::has_errors));
-        self.suspects.iter()
+        self.ranking().iter().take(TARGETS_MAX).map(|(key, _)| key)
+    }
+
+    /// Returns those of [`Self::suspects`] whose errors are current.
+    pub(super) fn failing(&mut self) -> impl Iterator<Item = &LimitKey> {
+        let examined = self.ranking().iter().take(TARGETS_MAX);
+        examined.take_while(|(_, suspicion)| *suspicion != Suspicion::Past).map(|(key, _)| key)
+    }
+
+    /// Returns the services whose errors may be unknown, because a limit was reached.
+    pub(super) fn overflows(&mut self) -> BTreeSet<FoldedKey> {
+        let beyond = self.ranking().iter().skip(TARGETS_MAX);
+        let confirmed = beyond.take_while(|(_, suspicion)| *suspicion == Suspicion::Confirmed);
+        let mut services = BTreeSet::from_iter(confirmed.map(|((service, _), _)| service.clone()));
+        services.extend(self.dropped.keys().cloned());
+        services
+    }
+
+    /// Within each suspicion, the tokens take turns, so that the many targets of one token displace none of another.
+    fn ranking(&mut self) -> &[(LimitKey, Suspicion)] {
+        self.ranking.get_or_insert_with(|| {
+            let mut turns = BTreeMap::<_, usize>::new();
+            let mut ranked = Vec::new();
+            for (key, suspect) in &self.suspects {
+                let turn = turns.entry(*suspect).or_default();
+                *turn += 1;
+                ranked.push((suspect.0, *turn, key));
+            }
+            ranked.sort_unstable();
+            if ranked.get(TARGETS_MAX).is_some_and(|(suspicion, ..)| *suspicion != Suspicion::Past)
+            {
+                count_overflow("failing_targets");
+            }
+            ranked.into_iter().map(|(suspicion, _, key)| (key.clone(), suspicion)).collect()
+        })
     }
 
     pub(super) fn observers(&self, key: &LimitKey, now: Duration) -> TargetObservers {
-        let all = self.targets.get(key).into_iter().flatten();
-        let observers = all.filter_map(|(caller, series)| {
-            Some(Observer {
-                caller: (!caller.is_empty() && *caller != key.0).then(|| caller.clone()),
-                reporter: series.samples.front()?.source.0,
-                is_current: now < series.open.ended + SILENCE_MAX,
-                samples: series.samples.iter().map(|sample| sample.at(now)).collect(),
-                clean_requests: series.clean_requests,
-            })
+        let observers = self.targets.get(key).into_iter().flatten().map(|(name, series)| {
+            series.to_observer((!is_own(name, key)).then(|| name.clone()), now)
         });
-        TargetObservers { key: key.clone(), observers: observers.collect() }
+        TargetObservers { key: key.clone(), observers: observers.collect(), failed_percent: None }
     }
 
-    /// Returns the targets that have had requests in the [`STATUS_WINDOW`].
+    /// Returns whether reports about a target keep coming, even without requests.
+    pub(super) fn is_reported(&self, key: &LimitKey, now: Duration) -> bool {
+        let mut observers = self.targets.get(key).into_iter().flat_map(BTreeMap::values);
+        observers.any(|series| now < series.reported_at + SILENCE_MAX)
+    }
+
+    /// Returns the targets that have had requests in the status window.
     pub(super) fn recent(&self, now: Duration) -> impl Iterator<Item = (&LimitKey, RecentCounts)> {
         self.targets.iter().filter_map(move |(key, observers)| {
             let mut sums = RecentCounts::default();
             for (caller, series) in observers {
                 let sum = if caller.is_empty() { &mut sums.instances } else { &mut sums.callers };
-                for (_, counts) in series.recent.iter().filter(|(at, _)| now < *at + STATUS_WINDOW)
-                {
-                    *sum = sum.plus(*counts);
-                }
+                *sum = sum.plus(series.recent(now).resolve_cancelled());
             }
             (!sums.callers.is_empty() || !sums.instances.is_empty()).then_some((key, sums))
         })
     }
 }
 
-impl ObserverSeries {
-    fn new(creator: Reporter, now: Duration) -> Self {
-        let open = Sample::new(now.saturating_sub(REPORT_PERIOD), creator);
-        Self { creator, samples: VecDeque::new(), open, clean_requests: 0, recent: VecDeque::new() }
-    }
-
-    /// Adds a report to the open sample and the recent counts. Returns whether that has completed the sample.
-    /// If the observer has been silent for [`SILENCE_MAX`], first discards the whole series and begins a new
-    /// one.
-    fn add(&mut self, counts: RequestCounts, reporter: Reporter, now: Duration) -> bool {
-        if now >= self.open.ended + SILENCE_MAX {
-            *self = Self::new(self.creator, now);
-        }
-        self.recent.retain(|(at, _)| now < *at + STATUS_WINDOW);
-        match self.recent.back_mut() {
-            Some((at, sum)) if now < *at + SAMPLE_TIME_MIN => *sum = sum.plus(counts),
-            _ => self.recent.push_back((now, counts)),
-        }
-        let clean_requests = self.clean_requests.saturating_add(counts.requests);
-        self.clean_requests = if counts.errors == 0 { clean_requests } else { 0 };
-        let open = &mut self.open;
-        open.counts = open.counts.plus(counts);
-        open.ended = now;
-        if counts.errors >= open.source.1 {
-            open.source = (reporter, counts.errors);
-        }
-        if open.counts.requests < SAMPLE_REQUESTS_MIN || now < open.began + SAMPLE_TIME_MIN {
-            return false;
-        }
-        self.samples.truncate(SAMPLES_MAX - 1);
-        self.samples.push_front(std::mem::replace(open, Sample::new(now, reporter)));
-        true
-    }
-
-    fn has_errors(&self) -> bool {
-        self.samples.front().is_some_and(|sample| sample.at(sample.ended).has_errors())
-    }
+/// Returns whether an observer is the service itself: its instances, or a load balancer with its name.
+fn is_own(observer: &FoldedKey, (service, _): &LimitKey) -> bool {
+    observer.is_empty() || observer == service
 }
 
-impl Sample {
-    fn new(began: Duration, reporter: Reporter) -> Self {
-        Self { began, ended: began, counts: RequestCounts::default(), source: (reporter, 0) }
-    }
-
-    /// Converts the sample to the form that datacenters exchange, with ages at `now` instead of times.
-    fn at(&self, now: Duration) -> ErrorSample {
-        let age = |time: Duration| millis(now.saturating_sub(time));
-        let RequestCounts { requests, errors, .. } = self.counts;
-        ErrorSample { requests, errors, began_ms: age(self.began), ended_ms: age(self.ended) }
-    }
-}
+#[cfg(test)]
+mod tests;

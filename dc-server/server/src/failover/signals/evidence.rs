@@ -24,7 +24,7 @@ pub(super) const SAMPLES_MAX: usize = 3;
 
 /// A sample has errors if it reaches both this rate and [`ERRORS_MIN`]. A service that normally fails 0.5 %
 /// of its requests reaches both by chance in one of 2,000 samples of 30 requests.
-const ERROR_RATE_MIN: f64 = 0.05;
+pub(super) const ERROR_RATE_MIN: f64 = 0.05;
 const ERRORS_MIN: u64 = 3;
 
 /// Errors have ended if an observer has seen none where its earlier rate predicts this many: at a rate of 20 %,
@@ -32,7 +32,14 @@ const ERRORS_MIN: u64 = 3;
 const MISSING_ERRORS: f64 = 14.0;
 
 /// A rate is clearly worse than another one if it is more than this many times as high.
-pub const CLEARLY_WORSE: f64 = 3.0;
+const CLEARLY_WORSE: f64 = 3.0;
+
+/// For the readiness, so is a rate that is higher by this much. No rate is three times as high as 40 %.
+const CLEARLY_WORSE_MARGIN: f64 = 0.25;
+
+/// How many samples in a row must have errors before they are a finding of the readiness. Moving lookups needs
+/// [`SAMPLES_MAX`], but pausing a drain costs less.
+const FINDING_SAMPLES: usize = 2;
 
 /// The token of a report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -52,6 +59,9 @@ pub struct TargetObservers {
     pub key: LimitKey,
     #[serde(rename = "witnesses")]
     pub observers: Vec<Observer>,
+    /// The error rate that the datacenter has stored ([`state::caller_limits::CallerLimit::failed_percent`]).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_percent: Option<u8>,
 }
 
 /// A source of reports about a target: the target's own instances, or one service that calls them.
@@ -60,11 +70,13 @@ pub struct Observer {
     /// The calling service; `None` if the service reports about itself.
     pub caller: Option<Text>,
     pub reporter: Reporter,
-    /// Whether the observer has reported requests recently. In the evidence, silent observers only
-    /// count for [`Evidence::last_known_rate`].
+    /// Whether the observer has reported requests recently. Silent observers only tell what the usual rate was.
     pub is_current: bool,
     /// The completed samples, newest first.
     pub samples: Vec<ErrorSample>,
+    /// The requests so far, while there is no completed sample.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_requests: Option<ErrorSample>,
     /// The number of requests that the observer has reported since its last report with an error.
     pub clean_requests: u64,
 }
@@ -88,9 +100,34 @@ pub enum Doubt {
     Unconfirmed,
 }
 
+/// What has become of the errors that a target had.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Outlook {
+    /// They continue, at this rate from 0 to 1.
+    Errors(f64),
+    /// The reports are too few, or too old, to tell.
+    Undecided,
+    /// An observer has seen them end, and those that may still see them could not confirm them.
+    Recovered { is_confirmed: bool },
+}
+
+/// Errors that speak against sending the requests of one target to another one, with their rate from 0 to 1.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum ReceiverErrors {
+    Confirmed(f64),
+    /// They were confirmed, and since then reports have been missing.
+    LastKnown(f64),
+    /// They are reported, but by too few observers or of too few requests. The service does not contradict them.
+    Claimed(f64),
+}
+
 /// The observers that count for the callers of one datacenter.
 #[derive(Debug, Clone, Default)]
-pub struct Evidence(Vec<Observer>);
+pub struct Evidence {
+    observers: Vec<Observer>,
+    /// The highest stored error rate, from 0 to 1.
+    stored_rate: f64,
+}
 
 impl Evidence {
     /// Selects the observers that count. `local` are those in the callers' datacenter, and `remote` those in
@@ -99,7 +136,67 @@ impl Evidence {
     pub fn new(local: &[Observer], remote: &[Observer]) -> Self {
         let has_callers = local.iter().any(|it| it.is_current && it.caller.is_some());
         let remote = remote.iter().filter(|it| !has_callers || it.caller.is_none());
-        Self(local.iter().chain(remote).filter(|it| !it.samples.is_empty()).cloned().collect())
+        Self { observers: local.iter().chain(remote).cloned().collect(), stored_rate: 0.0 }
+    }
+
+    /// Takes all that these datacenters know. For the readiness, no observer may displace another one.
+    pub fn of_all<'a>(reports: impl Iterator<Item = &'a TargetObservers>) -> Self {
+        let mut evidence = Self::default();
+        for report in reports {
+            evidence.observers.extend_from_slice(&report.observers);
+            let stored_rate = f64::from(report.failed_percent.unwrap_or(0)) / 100.0;
+            evidence.stored_rate = evidence.stored_rate.max(stored_rate);
+        }
+        evidence
+    }
+
+    /// Returns the errors of this target if they are clearly worse than those of the target that it would replace.
+    ///
+    /// Each observer is compared with its own reports about the `replaced` target, or else with those of the service. And
+    /// reports of success outvote nobody. So whatever a caller reports, it can only excuse the errors that it sees itself.
+    pub fn errors_beyond(&self, replaced: &Self) -> Option<ReceiverErrors> {
+        let is_worse = |observer: &&Observer| {
+            is_clearly_worse(
+                observer.rate(FINDING_SAMPLES),
+                replaced.usual_rate(observer.caller.as_ref()),
+            )
+        };
+        let failing = Vec::from_iter(self.steadily_failing().into_iter().filter(is_worse));
+        if self.is_confirmed(&failing, &failing) {
+            return Some(ReceiverErrors::Confirmed(lowest_rate(&failing, FINDING_SAMPLES)));
+        }
+
+        let usual_rate = replaced.usual_rate(None).max(replaced.stored_rate);
+        if self.confirmed_errors().is_none() && is_clearly_worse(self.stored_rate, usual_rate) {
+            return Some(ReceiverErrors::LastKnown(self.stored_rate));
+        }
+
+        let has_begun = |it: &&Observer| it.samples.len() < FINDING_SAMPLES && it.has_errors();
+        let begun = self.reporting().filter(has_begun).filter(is_worse);
+        let claims = Vec::from_iter(failing.into_iter().chain(begun));
+        let is_contradicted = self.current().any(|it| it.caller.is_none() && !it.has_errors());
+        let rate = lowest_rate(&claims, FINDING_SAMPLES);
+        (!claims.is_empty() && !is_contradicted).then_some(ReceiverErrors::Claimed(rate))
+    }
+
+    /// Returns the error rate, from 0 to 1, if it has lasted long enough for a finding and is confirmed.
+    pub(super) fn confirmed_errors(&self) -> Option<f64> {
+        let failing = self.steadily_failing();
+        self.is_confirmed(&failing, &failing).then(|| lowest_rate(&failing, FINDING_SAMPLES))
+    }
+
+    fn steadily_failing(&self) -> Vec<&Observer> {
+        self.current().filter(|it| it.fails_steadily(FINDING_SAMPLES)).collect()
+    }
+
+    /// Returns the last error rate that a caller has seen, or else that the service has reported about itself (`None`).
+    fn usual_rate(&self, caller: Option<&Text>) -> f64 {
+        let rate_of = |caller: Option<&Text>| {
+            let observers = self.observers.iter().filter(|it| it.caller.as_ref() == caller);
+            observers.map(|it| it.rate(SAMPLES_MAX)).reduce(f64::max)
+        };
+        let stored = self.observers.is_empty().then_some(self.stored_rate);
+        rate_of(caller).or_else(|| rate_of(None)).or(stored).unwrap_or(0.0)
     }
 
     /// Returns the lowest error rate, from 0 to 1, of the current observers that have failed
@@ -120,12 +217,27 @@ impl Evidence {
         is_confirmed.then(|| lowest_rate(&failing, samples)).ok_or(Doubt::Unconfirmed)
     }
 
-    /// Returns the lowest error rate, from 0 to 1, of the current observers that have not
-    /// recovered, while these still confirm errors; `None` once too many observers have recovered
-    /// or become silent.
-    pub(super) fn remaining_errors(&self) -> Option<f64> {
-        let failing = Vec::from_iter(self.current().filter(|it| !it.has_recovered()));
-        self.is_confirmed(&failing, &failing).then(|| lowest_rate(&failing, SAMPLES_MAX))
+    /// Returns what has become of earlier errors. `has_recovered` judges an observer that has a completed sample.
+    pub(super) fn outlook(&self, has_recovered: fn(&Observer) -> bool) -> Outlook {
+        let (recovered, mut failing): (Vec<_>, Vec<_>) =
+            self.current().partition(|it| has_recovered(it));
+        if self.is_confirmed(&failing, &failing) {
+            return Outlook::Errors(lowest_rate(&failing, SAMPLES_MAX));
+        }
+
+        // A new leader has no samples of quiet observers yet, so their first errors count here.
+        failing.extend(
+            self.reporting().filter(|it| it.first_requests.is_some_and(|it| it.errors > 0)),
+        );
+        if recovered.is_empty() || self.is_confirmed(&failing, &failing) {
+            return Outlook::Undecided;
+        }
+        Outlook::Recovered { is_confirmed: self.is_confirmed(&recovered, &recovered) }
+    }
+
+    /// Returns whether any observer has reported requests recently.
+    pub(super) fn is_current(&self) -> bool {
+        self.reporting().next().is_some()
     }
 
     /// Returns whether moving lookups to this target would not help: in each of its last `samples`
@@ -152,14 +264,13 @@ impl Evidence {
         self.current().any(|it| it.samples[0].ended_ms <= millis(within))
     }
 
-    /// Returns the highest error rate, from 0 to 1, that any observer has over all its samples
-    /// together; 0 without observers. Observers that have become silent count, too.
-    pub fn last_known_rate(&self) -> f64 {
-        self.0.iter().map(|it| lowest_rate(&[it], SAMPLES_MAX)).fold(0.0, f64::max)
+    fn reporting(&self) -> impl Iterator<Item = &Observer> {
+        self.observers.iter().filter(|observer| observer.is_current)
     }
 
+    /// Returns the reporting observers that have a completed sample.
     fn current(&self) -> impl Iterator<Item = &Observer> {
-        self.0.iter().filter(|observer| observer.is_current)
+        self.reporting().filter(|observer| !observer.samples.is_empty())
     }
 
     /// Counts the current, independent callers whose last sample meets a condition.
@@ -193,15 +304,26 @@ fn voices<'a>(observers: impl Iterator<Item = &'a Observer>) -> usize {
 /// Returns the lowest error rate that any reporting service has over its last `samples` samples, or
 /// 1 if no service reports. With the lowest rate, one false report cannot raise the result.
 fn lowest_rate(observers: &[&Observer], samples: usize) -> f64 {
-    let rate = |observer: &&Observer| {
-        let last = || observer.samples.iter().take(samples);
-        let errors: f64 = last().map(|sample| sample.errors as f64).sum();
-        errors / last().map(|sample| sample.requests as f64).sum::<f64>().max(1.0)
-    };
-    observers.iter().map(rate).fold(1.0, f64::min)
+    observers.iter().map(|observer| observer.rate(samples)).fold(1.0, f64::min)
+}
+
+fn is_clearly_worse(rate: f64, usual: f64) -> bool {
+    rate > (usual * CLEARLY_WORSE).min(usual + CLEARLY_WORSE_MARGIN)
 }
 
 impl Observer {
+    /// Returns whether the latest requests of the observer have errors.
+    pub(super) fn has_errors(&self) -> bool {
+        self.samples.first().or(self.first_requests.as_ref()).is_some_and(ErrorSample::has_errors)
+    }
+
+    /// Returns the error rate, from 0 to 1, over the last `samples` samples.
+    fn rate(&self, samples: usize) -> f64 {
+        let last = || self.samples.iter().take(samples).chain(&self.first_requests);
+        let errors: f64 = last().map(|sample| sample.errors as f64).sum();
+        errors / last().map(|sample| sample.requests as f64).sum::<f64>().max(1.0)
+    }
+
     /// Returns whether each of the last `samples` samples has errors, with at least a third of the highest
     /// rate among them. That excludes a short burst, such as a restart, which reaches into the neighbouring
     /// samples with far fewer errors.
@@ -214,7 +336,7 @@ impl Observer {
     /// Returns whether the observer's errors have ended: its last two samples are below half of
     /// [`ERROR_RATE_MIN`], or it has had a long run without errors ([`MISSING_ERRORS`]). The second rule is
     /// needed because few requests remain after a move, so two samples take long.
-    fn has_recovered(&self) -> bool {
+    pub(super) fn has_recovered(&self) -> bool {
         let is_clean = |sample: &ErrorSample| sample.rate() < ERROR_RATE_MIN / 2.0;
         self.samples.iter().take(2).all(is_clean)
             || self.clean_requests as f64 * highest_rate(&self.samples) >= MISSING_ERRORS
@@ -227,7 +349,7 @@ fn highest_rate(samples: &[ErrorSample]) -> f64 {
 
 impl TargetObservers {
     pub(super) fn has_errors(&self) -> bool {
-        self.observers.iter().any(|it| it.samples.first().is_some_and(ErrorSample::has_errors))
+        self.observers.iter().any(|it| it.is_current && it.has_errors())
     }
 
     /// Returns the observers with the ages of their samples increased `by` the time since they were received.
@@ -252,13 +374,4 @@ impl ErrorSample {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_observers_keep_the_field_name_that_other_versions_read() {
-        let message = serde_json::json!({ "key": ["web", "dc1"], "witnesses": [] });
-        let target = TargetObservers::deserialize(&message).unwrap();
-        assert_eq!(serde_json::to_value(target).unwrap(), message);
-    }
-}
+mod tests;

@@ -1,17 +1,14 @@
-//! Which agent checks which path, and what follows from the results. A pure state machine.
+//! Which agents check the paths, and what each of them probes next. A pure state machine; `now` is the time since the
+//! start of the server.
 //!
-//! A *path* leads from this datacenter to the instances of a service in a remote one, and a *probe*
-//! tries to connect to them. An agent is *responsible* for a path if the service is in its scope,
-//! its token may read the service, and it has not skipped the path recently. `now` is always the
-//! time since the start of the server.
+//! A *path* leads from this datacenter to the instances of a service in a remote one, by one or more routes
+//! ([`super::routes`]). A *probe* tries to connect by one route, and [`super::route_results`] judges the outcomes.
 //!
-//! One agent checks each path every [`CHECK_INTERVAL`], or less often if there are more paths than the agents
-//! can check. After a failure, all agents that are responsible for the path check it at once. It has failed
-//! when each of them has failed twice and none has succeeded meanwhile. The failure only moves lookups if
-//! these are at least two agents, because a single one may have a broken network.
+//! A few agents check all paths, and the others wait as spares. A client agent takes the place of a server at once. While
+//! the agents agree, a spare also replaces the one that has served longest, so that in time every machine is tested.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
@@ -22,16 +19,12 @@ use api::{
 use serde::{Deserialize, Serialize};
 use state::caller_limits::PathFailure;
 
-use super::probes::PathRoute;
+use super::{
+    route_results::{Checker, PathVerdict, RouteResults},
+    routes::{PathRoute, PathRoutes},
+};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-/// How many probes in a row must fail at each responsible agent before a path counts as failed. It is more
-/// than one, so that a single lost connection does not fail a path.
-const FAILURES_MIN: u32 = 2;
-
-/// Maximum number of checking agents with the same scope of services. Further agents are spares,
-/// which get no probes until a place becomes free.
+/// Maximum number of checking agents with the same scope of services.
 const AGENTS_PER_SCOPE_MAX: usize = 3;
 /// Maximum number of checking agents of all scopes together.
 const AGENTS_MAX: usize = 12;
@@ -40,27 +33,17 @@ const AGENTS_MAX: usize = 12;
 /// all time out takes up to eleven seconds.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How long a path is withheld from an agent that has skipped it because it may not connect to its addresses.
-const SKIP_TIME: Duration = Duration::from_secs(60);
+/// How often a spare may replace a checking agent.
+const ROTATION_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Maximum length of the stored error of a probe, in bytes. Longer errors are truncated.
-const ERROR_LEN_MAX: usize = 256;
+type Agents = BTreeMap<Text, CheckingAgent>;
 
 #[derive(Debug, Default)]
 pub(super) struct PathTable {
-    agents: BTreeMap<Text, CheckingAgent>,
-    paths: BTreeMap<ServicePath, PathState>,
-}
-
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) enum PathVerdict {
-    /// An agent is responsible for the path, but there is no result yet.
-    #[default]
-    Pending,
-    /// No agent is responsible for the path.
-    Unchecked,
-    Open,
-    Failed(PathFailure),
+    agents: Agents,
+    paths: BTreeMap<ServicePath, BTreeMap<PathRoute, RouteState>>,
+    /// When the next spare may replace a checking agent.
+    next_rotation: Duration,
 }
 
 /// How many paths of a datacenter are checked.
@@ -72,40 +55,40 @@ pub struct PathCoverage {
     pub untested: usize,
     /// How many of the untested paths an agent would check if its token permitted that.
     pub denied: usize,
+    /// How many of the untested paths only have addresses that the agents may not connect to.
+    #[serde(default)]
+    pub skipped: usize,
 }
 
 #[derive(Debug)]
 struct CheckingAgent {
     scope: ServiceScope,
-    /// When the agent last got an assignment, as time since the start of the server.
+    is_server: bool,
+    admitted_at: Duration,
     assigned_at: Duration,
+    /// The route of each path in the agent's last assignment. Its results only name the path.
+    assigned: BTreeMap<ServicePath, PathRoute>,
     /// The paths in the agent's scope whose instances its token may not read.
     denied: BTreeSet<ServicePath>,
 }
 
 #[derive(Debug, Default)]
-struct PathState {
-    route: PathRoute,
-    /// When the next routine probe of the path is due.
-    due: Duration,
-    verdict: PathVerdict,
-    /// The failures of each agent since the last success or change of the addresses.
-    failures: BTreeMap<Text, u32>,
-    /// Failures of probes that were assigned before this time are ignored: the path has worked since, or its
-    /// addresses have changed.
-    valid_from: Duration,
-    /// A hash of the addresses that `failures` is about.
-    addresses: u64,
-    /// The agents that have skipped the path, and until when each of them is not asked again.
-    skipped: BTreeMap<Text, Duration>,
+struct RouteState {
+    /// A caller that uses the route; `None` if the route is only assumed.
+    caller: Option<Text>,
+    results: RouteResults,
 }
 
 impl PathTable {
-    /// Replaces the set of paths. Results remain for the paths that stay.
-    pub(super) fn set_paths(&mut self, routes: BTreeMap<ServicePath, PathRoute>) {
-        self.paths.retain(|path, _| routes.contains_key(path));
-        for (path, route) in routes {
-            self.paths.entry(path).or_default().route = route;
+    /// Replaces the set of paths. Results remain for the routes that stay.
+    pub(super) fn set_paths(&mut self, paths: BTreeMap<ServicePath, PathRoutes>) {
+        self.paths.retain(|path, _| paths.contains_key(path));
+        for (path, routes) in paths {
+            let known = self.paths.entry(path).or_default();
+            known.retain(|route, _| routes.contains_key(route));
+            for (route, caller) in routes {
+                known.entry(route).or_default().caller = caller;
+            }
         }
     }
 
@@ -117,22 +100,66 @@ impl PathTable {
 
     /// Registers an agent for path checks, or updates its scope. Returns `false` if there are enough agents,
     /// so that this one is a spare.
-    pub(super) fn admit(&mut self, node: &Text, scope: &ServiceScope, now: Duration) -> bool {
+    pub(super) fn admit(
+        &mut self,
+        agent: Checker<'_>,
+        scope: &ServiceScope,
+        now: Duration,
+    ) -> bool {
         self.has_agents(now);
-        let peers = self.agents.values().filter(|agent| agent.scope == *scope).count();
-        let has_room = peers < AGENTS_PER_SCOPE_MAX && self.agents.len() < AGENTS_MAX;
-        match self.agents.entry(node.clone()) {
-            Entry::Occupied(mut known) => known.get_mut().scope.clone_from(scope),
-            Entry::Vacant(new) if has_room => {
-                new.insert(CheckingAgent {
-                    scope: scope.clone(),
-                    assigned_at: now,
-                    denied: BTreeSet::new(),
-                });
-            }
-            Entry::Vacant(_) => return false,
+        if let Some(known) = self.agents.get_mut(agent.node) {
+            known.scope.clone_from(scope);
+            known.is_server = agent.is_server;
+            return true;
         }
+
+        let peers = self.agents.values().filter(|it| it.scope == *scope).count();
+        if peers >= AGENTS_PER_SCOPE_MAX || self.agents.len() >= AGENTS_MAX {
+            let Some(replaced) = self.replaced_by(agent, scope, now) else { return false };
+            self.agents.remove(&replaced);
+        }
+        self.next_rotation = now + ROTATION_INTERVAL;
+        let admitted = CheckingAgent {
+            scope: scope.clone(),
+            is_server: agent.is_server,
+            admitted_at: now,
+            assigned_at: now,
+            assigned: BTreeMap::new(),
+            denied: BTreeSet::new(),
+        };
+        self.agents.insert(agent.node.clone(), admitted);
         true
+    }
+
+    /// Returns the checking agent whose place a spare takes now, if any.
+    fn replaced_by(
+        &mut self,
+        spare: Checker<'_>,
+        scope: &ServiceScope,
+        now: Duration,
+    ) -> Option<Text> {
+        let peers = || self.agents.iter().filter(|(_, it)| it.scope == *scope);
+        if peers().next().is_none() {
+            host::metrics::count_overflow("path_check_agents");
+        }
+        if spare.is_server {
+            return None;
+        }
+        if let Some((server, _)) = peers().find(|(_, it)| it.is_server) {
+            return Some(server.clone());
+        }
+        if now < self.next_rotation {
+            return None;
+        }
+
+        // Agents that disagree stay. Otherwise the evidence would leave, or only the blocked machines would remain.
+        let is_settled = self.paths.iter().all(|(path, routes)| {
+            let checkers = checkers(&self.agents, path);
+            routes.values().all(|route| route.results.is_settled(&checkers))
+        });
+        let longest = peers().min_by_key(|(_, it)| it.admitted_at).map(|(node, _)| node.clone());
+        self.next_rotation = now + ROTATION_INTERVAL;
+        longest.filter(|_| is_settled)
     }
 
     /// Notes which paths in the scope of an admitted agent its token does not permit, and returns one of
@@ -151,8 +178,6 @@ impl PathTable {
     }
 
     /// Records the outcome of a probe from an agent's last assignment, so call it before the next `assign`.
-    /// One success opens the path. It fails once every responsible agent has failed [`FAILURES_MIN`] times. A
-    /// skipped path is withheld from the agent for [`SKIP_TIME`].
     pub(super) fn record(
         &mut self,
         node: &Text,
@@ -160,230 +185,121 @@ impl PathTable {
         outcome: &PathOutcome,
         now: Duration,
     ) {
-        let (Some(agent), Some(state)) = (self.agents.get(node), self.paths.get_mut(path)) else {
-            return;
-        };
-        match outcome {
-            _ if agent.denied.contains(path) => {}
-            PathOutcome::Open => {
-                state.failures.clear();
-                state.verdict = PathVerdict::Open;
-                state.valid_from = now;
-            }
-            PathOutcome::Skipped => {
-                state.skipped.insert(node.clone(), now + SKIP_TIME);
-                state.due = now;
-            }
-            PathOutcome::Failed(_) if agent.assigned_at < state.valid_from => {}
-            PathOutcome::Failed(error) => {
-                *state.failures.entry(node.clone()).or_default() += 1;
-                let agents = Vec::from_iter(state.agents(path, &self.agents, now).cloned());
-                if !agents.is_empty()
-                    && agents.iter().all(|it| state.failures_of(it) >= FAILURES_MIN)
-                {
-                    let error = error[..error.floor_char_boundary(ERROR_LEN_MAX)].into();
-                    state.verdict = PathVerdict::Failed(PathFailure { error, agents });
-                }
-            }
+        let Some(agent) = self.agents.get_mut(node) else { return };
+        let assigned_at = agent.assigned_at;
+        let route = agent.assigned.remove(path);
+        if let Some(route) = route.and_then(|it| self.paths.get_mut(path)?.get_mut(&it)) {
+            route.results.record(node, outcome, assigned_at, &checkers(&self.agents, path), now);
         }
     }
 
-    /// Returns at most `PROBES_MAX` paths that an admitted agent checks next, the most urgent first.
-    /// Postpones their next routine probe by [`CHECK_INTERVAL`], and restarts the agent's [`AGENT_TIMEOUT`].
-    pub(super) fn assign(&mut self, node: &Text, now: Duration) -> Vec<(ServicePath, PathRoute)> {
-        let Some(agent) = self.agents.get_mut(node) else { return Vec::new() };
-        agent.assigned_at = now;
+    /// Returns at most `PROBES_MAX` routes that an admitted agent checks next, the most urgent first, and restarts the
+    /// agent's [`AGENT_TIMEOUT`]. `addresses` returns a hash of the addresses of a route; `None` if it has none.
+    pub(super) fn assign(
+        &mut self,
+        node: &Text,
+        addresses: impl Fn(&ServicePath, PathRoute) -> Option<u64>,
+        now: Duration,
+    ) -> Vec<(ServicePath, PathRoute)> {
+        if !self.agents.contains_key(node) {
+            return Vec::new();
+        }
         let mut wanted = Vec::new();
-        for (path, state) in &self.paths {
-            let own = state.failures_of(node);
-            let is_routine = state.failures.is_empty() || own >= FAILURES_MIN;
-            let agents = || state.agents(path, &self.agents, now);
-            // The agents take turns at a failed path, so that an agent with a broken network cannot hide the
-            // path's repair.
-            let is_due = || now >= state.due && agents().all(|it| state.failures_of(it) >= own);
-            if (!is_routine || is_due()) && agents().any(|it| it == node) {
-                wanted.push((is_routine, state.due, path));
-            }
+        for (path, routes) in &self.paths {
+            let checkers = checkers(&self.agents, path);
+            let urgencies = routes.iter().filter_map(|(route, state)| {
+                Some((state.results.urgency(node, &checkers, now)?, path, *route))
+            });
+            wanted.extend(urgencies.min());
         }
         wanted.sort_unstable();
-        let wanted =
-            Vec::from_iter(wanted.into_iter().take(PROBES_MAX).map(|(_, _, path)| path.clone()));
-        let assign = |path: ServicePath| {
-            let state = self.paths.get_mut(&path)?;
-            state.due = now + CHECK_INTERVAL;
-            Some((path, state.route))
-        };
-        wanted.into_iter().filter_map(assign).collect()
+        let wanted = wanted.into_iter().take(PROBES_MAX);
+        let mut assigned = Vec::from_iter(wanted.map(|(_, path, route)| (path.clone(), route)));
+
+        assigned.retain(|(path, route)| {
+            let addresses = addresses(path, *route);
+            if let Some(state) = self.paths.get_mut(path).and_then(|routes| routes.get_mut(route)) {
+                state.results.assign(node, addresses, now);
+            }
+            addresses.is_some()
+        });
+        if let Some(agent) = self.agents.get_mut(node) {
+            agent.assigned_at = now;
+            agent.assigned = assigned.iter().cloned().collect();
+        }
+        assigned
     }
 
-    /// Notes the hash of the addresses that a path's probes test. If it has changed, the failures
-    /// are counted anew, because a deployment may have replaced the instances. The verdict remains.
-    pub(super) fn set_addresses(&mut self, path: &ServicePath, addresses: u64, now: Duration) {
-        if let Some(state) = self.paths.get_mut(path).filter(|it| it.addresses != addresses) {
-            state.failures.clear();
-            state.addresses = addresses;
-            state.valid_from = now;
+    /// Combines the verdicts about the routes of a path. Lookups only avoid it if all routes have failed. Otherwise the
+    /// failure of a route with a known caller is a failure for some callers.
+    pub(super) fn verdict(&self, path: &ServicePath) -> PathVerdict {
+        let Some(routes) = self.paths.get(path) else { return PathVerdict::Unchecked };
+        let checkers = checkers(&self.agents, path);
+        let mut failures = Vec::new();
+        let mut others = Vec::new();
+        for route in routes.values() {
+            match route.results.verdict(&checkers) {
+                PathVerdict::Failed(failure) => failures.push((failure, &route.caller)),
+                verdict => others.push((verdict, &route.caller)),
+            }
+        }
+        failures.sort_by_key(|(failure, _)| failure.agents.len());
+
+        match failures.into_iter().next() {
+            Some((failure, _)) if others.is_empty() || failure.agents.is_empty() => {
+                return PathVerdict::Failed(failure);
+            }
+            Some((PathFailure { error, .. }, Some(caller))) => {
+                let error = format!("{error}, by the route of the caller {caller}").into();
+                return PathVerdict::Failed(PathFailure { error, agents: Vec::new() });
+            }
+            Some((_, None)) | None => {}
+        }
+
+        // Of the assumed routes, callers use the one that works.
+        let is_open = |(verdict, _): &(PathVerdict, _)| *verdict == PathVerdict::Open;
+        let has_callers = others.iter().any(|(_, caller)| caller.is_some());
+        if others.iter().all(is_open) || (!has_callers && others.iter().any(is_open)) {
+            PathVerdict::Open
+        } else if others.iter().any(|(verdict, _)| *verdict == PathVerdict::Pending) {
+            PathVerdict::Pending
+        } else {
+            PathVerdict::Unchecked
         }
     }
 
-    pub(super) fn verdict(&self, path: &ServicePath, now: Duration) -> PathVerdict {
-        let is_checked =
-            |state: &&PathState| state.agents(path, &self.agents, now).next().is_some();
-        let state = self.paths.get(path).filter(is_checked);
-        state.map_or(PathVerdict::Unchecked, |state| state.verdict.clone())
-    }
-
+    /// Returns the paths of which a route has failed.
     pub(super) fn failed(&self) -> impl Iterator<Item = &ServicePath> {
-        let failed =
-            self.paths.iter().filter(|(_, it)| matches!(it.verdict, PathVerdict::Failed(_)));
-        failed.map(|(path, _)| path)
+        let paths = self.paths.iter();
+        paths
+            .filter(|(_, routes)| routes.values().any(|it| it.results.has_failed()))
+            .map(|(path, _)| path)
     }
 
-    pub(super) fn coverage(&self, now: Duration) -> PathCoverage {
-        let is_untested = |path: &&ServicePath| {
-            matches!(self.verdict(path, now), PathVerdict::Pending | PathVerdict::Unchecked)
-        };
-        let untested = || self.paths.keys().filter(is_untested);
-        let is_denied =
-            |path: &&ServicePath| self.agents.values().any(|it| it.denied.contains(path));
-        PathCoverage {
+    pub(super) fn coverage(&self) -> PathCoverage {
+        let mut coverage = PathCoverage {
             agents: self.agents.len(),
             paths: self.paths.len(),
-            untested: untested().count(),
-            denied: untested().filter(is_denied).count(),
+            ..Default::default()
+        };
+        for (path, routes) in &self.paths {
+            if matches!(self.verdict(path), PathVerdict::Pending | PathVerdict::Unchecked) {
+                coverage.untested += 1;
+                coverage.denied +=
+                    usize::from(self.agents.values().any(|it| it.denied.contains(path)));
+                coverage.skipped += usize::from(routes.values().any(|it| it.results.is_skipped()));
+            }
         }
+        coverage
     }
 }
 
-impl PathState {
-    fn failures_of(&self, node: &Text) -> u32 {
-        self.failures.get(node).copied().unwrap_or(0)
-    }
-
-    /// Returns the node names of the agents in `all` that are responsible for this path at `now`.
-    fn agents<'a>(
-        &'a self,
-        path: &'a ServicePath,
-        all: &'a BTreeMap<Text, CheckingAgent>,
-        now: Duration,
-    ) -> impl Iterator<Item = &'a Text> {
-        let checking = all.iter().filter(move |(node, agent)| {
-            self.skipped.get(*node).is_none_or(|until| now >= *until)
-                && agent.scope.contains(&path.service)
-                && !agent.denied.contains(path)
-        });
-        checking.map(|(node, _)| node)
-    }
+fn checkers<'a>(agents: &'a Agents, path: &ServicePath) -> Vec<Checker<'a>> {
+    let responsible = agents
+        .iter()
+        .filter(|(_, agent)| agent.scope.contains(&path.service) && !agent.denied.contains(path));
+    responsible.map(|(node, agent)| Checker { node, is_server: agent.is_server }).collect()
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::failover::fixture::dc;
-
-    const ROUND: Duration = Duration::from_secs(2);
-
-    struct Checks {
-        table: PathTable,
-        now: Duration,
-        /// The last assignment of each agent.
-        assigned: Vec<Vec<ServicePath>>,
-        probes: usize,
-    }
-
-    fn path(number: usize) -> ServicePath {
-        ServicePath { service: format!("s{number}").into(), dc: dc(2) }
-    }
-
-    fn failure() -> PathOutcome {
-        PathOutcome::Failed("192.0.2.1:80: no response".into())
-    }
-
-    impl Checks {
-        fn new(paths: usize, agents: usize) -> Self {
-            let mut table = PathTable::default();
-            table.set_paths((0..paths).map(|it| (path(it), PathRoute::Instances)).collect());
-            Self { table, now: Duration::ZERO, assigned: vec![Vec::new(); agents], probes: 0 }
-        }
-
-        /// Lets each agent report and ask. Returns the verdict about the first path.
-        fn run(&mut self, rounds: usize, outcome: impl Fn(usize) -> PathOutcome) -> PathVerdict {
-            let agents = self.assigned.len();
-            for agent in (0..rounds).flat_map(|_| 0..agents) {
-                self.now += ROUND / agents as u32;
-                let node = Text::from(format!("n{agent}"));
-                if !self.table.admit(&node, &ServiceScope::default(), self.now) {
-                    continue;
-                }
-                for path in std::mem::take(&mut self.assigned[agent]) {
-                    self.table.record(&node, &path, &outcome(agent), self.now);
-                    self.probes += 1;
-                }
-                let next = self.table.assign(&node, self.now).into_iter();
-                self.assigned[agent] = next.map(|(path, _)| path).collect();
-            }
-            self.table.verdict(&path(0), self.now)
-        }
-    }
-
-    #[test]
-    fn a_path_fails_for_all_agents_and_is_repaired_for_one() {
-        let mut checks = Checks::new(1, 3);
-        assert_eq!(checks.run(3, |_| PathOutcome::Open), PathVerdict::Open);
-        let PathVerdict::Failed(failed) = checks.run(9, |_| failure()) else { panic!("open") };
-        assert!(failed.is_confirmed());
-        let only_last = |agent| if agent == 2 { PathOutcome::Open } else { failure() };
-        assert_eq!(checks.run(20, only_last), PathVerdict::Open);
-    }
-
-    #[test]
-    fn an_agent_with_a_broken_network_fails_no_path_and_adds_few_probes() {
-        let mut checks = Checks::new(1, 2);
-        checks.run(2, |_| PathOutcome::Open);
-        for _ in 0..500 {
-            let first_fails = |agent| if agent == 0 { failure() } else { PathOutcome::Open };
-            assert_eq!(checks.run(1, first_fails), PathVerdict::Open);
-        }
-        assert!(checks.probes < 500, "{}", checks.probes);
-    }
-
-    #[test]
-    fn the_failures_of_the_only_agent_are_reported_but_not_confirmed() {
-        let skips = |agent| if agent == 0 { PathOutcome::Skipped } else { failure() };
-        let PathVerdict::Failed(failed) = Checks::new(1, 2).run(6, skips) else { panic!("open") };
-        assert_eq!((failed.is_confirmed(), failed.agents), (false, vec![Text::from("n1")]));
-        assert_eq!(Checks::new(1, 2).run(6, |_| PathOutcome::Skipped), PathVerdict::Unchecked);
-    }
-
-    #[test]
-    fn a_denied_path_is_counted_and_is_checked_as_soon_as_the_token_permits_it() {
-        let mut checks = Checks::new(2, 1);
-        let node = Text::from("n0");
-        checks.run(1, |_| PathOutcome::Open);
-        assert_eq!(checks.table.authorize(&node, |it| *it != path(0)), Some(path(0)));
-        assert_eq!(checks.run(3, |_| PathOutcome::Open), PathVerdict::Unchecked);
-        let coverage = PathCoverage { agents: 1, paths: 2, untested: 1, denied: 1 };
-        assert_eq!(checks.table.coverage(checks.now), coverage);
-        assert_eq!(checks.table.authorize(&node, |_| true), None);
-        assert_eq!(checks.run(4, |_| PathOutcome::Open), PathVerdict::Open);
-    }
-
-    #[test]
-    fn failures_at_replaced_addresses_do_not_add_up() {
-        let mut checks = Checks::new(1, 2);
-        for addresses in 1..20 {
-            checks.table.set_addresses(&path(0), addresses, checks.now);
-            assert_eq!(checks.run(2, |_| failure()), PathVerdict::Pending);
-        }
-    }
-
-    #[test]
-    fn many_agents_and_paths_cause_a_bounded_number_of_probes() {
-        let mut checks = Checks::new(5000, 50);
-        assert!(matches!(checks.run(10, |_| failure()), PathVerdict::Failed(_)));
-        assert!(checks.probes <= 10 * AGENTS_PER_SCOPE_MAX * PROBES_MAX, "{}", checks.probes);
-        checks.run(130, |_| PathOutcome::Open);
-        let coverage = PathCoverage { agents: 3, paths: 5000, untested: 0, denied: 0 };
-        assert_eq!(checks.table.coverage(checks.now), coverage);
-    }
-}
+mod tests;

@@ -5,7 +5,7 @@
 //! *limit* for a target that agents cannot connect to, or whose lookups move away because of
 //! errors.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{cell::LazyCell, collections::BTreeSet, sync::Arc};
 
 use answers::{
     error_rates::{ErrorRate, ErrorRates},
@@ -13,12 +13,12 @@ use answers::{
 };
 use api::{
     acl::{Access, Authorizer, Resource},
-    catalog::{Text, fold},
+    catalog::{CONSUL_SERVICE, Text, fold},
     rpc::{
         Answer, Consistency, Operation, RpcError, RpcRequest,
         mesh::{RequestCounts, TrafficReport},
         operation::FederationScope,
-        path_check::{PROBES_MAX, PathAssignment, PathCheckRequest, SCOPE_NAMES_MAX},
+        path_check::{PROBES_MAX, PathAssignment, PathCheckRequest, SCOPE_NAMES_MAX, ServicePath},
         signals::SignalRequest,
     },
 };
@@ -35,19 +35,17 @@ use topology::{
 
 use super::{
     error_moves::MoveNote,
-    error_table::STATUS_WINDOW,
+    error_table::TARGETS_MAX,
     evidence::{Reporter, TargetObservers},
+    observer_series::STATUS_WINDOW,
     paths::PathCoverage,
     probes,
+    route_results::Checker,
 };
 use crate::{
     context::{decode, forward::GATHER_TIMEOUT},
     failover::{plan::FailoverTarget, requests::FailoverRequests, view::FederationView},
 };
-
-/// Maximum number of failing targets that the leader takes from its local reports. It also limits
-/// the number of services in a request to another datacenter.
-pub(super) const TARGETS_MAX: usize = 512;
 
 /// Maximum number of changed limits in one Raft command.
 const CHANGES_BATCH_LEN: usize = 256;
@@ -89,7 +87,9 @@ impl FailoverRequests {
         let node = fold(node);
         let now = self.failover.start.elapsed();
         let mut table = self.failover.signals.paths.lock();
-        let is_spare = !table.admit(&node, scope, now);
+        let host = view.rules().catalog().host(&node);
+        let is_server = host.is_some_and(|host| host.instance(&CONSUL_SERVICE.into()).is_some());
+        let is_spare = !table.admit(Checker { node: &node, is_server }, scope, now);
         let denied =
             table.authorize(&node, |path| access.may_read_service(&path.dc, &path.service));
         let mut assignment =
@@ -97,22 +97,26 @@ impl FailoverRequests {
         for (path, outcome) in results.iter().take(PROBES_MAX) {
             table.record(&node, path, outcome, now);
         }
-        for (path, route) in table.assign(&node, now) {
-            let probe =
-                probes::probe(&view, path, route, *translates_wan || self.failover.translate_wan);
-            // Hash the untranslated addresses instead of those in the probe: agents may differ in
-            // `translates_wan`, and each different hash would reset the failures.
-            let sample = probes::probe(&view, probe.path.clone(), route, false).addresses;
+
+        // Hash the untranslated addresses instead of those in the probe: agents may differ in
+        // `translates_wan`, and each different hash would reset the results.
+        let wan = *translates_wan || self.failover.translate_wan;
+        let addresses = |path: &ServicePath, route| {
+            let sample = |wan| probes::probe(&view, path.clone(), route, wan).addresses;
+            let untranslated = sample(false);
             let bytes =
-                sample.iter().flat_map(|(host, port)| host.bytes().chain(port.to_be_bytes()));
-            table.set_addresses(&probe.path, hash(bytes), now);
-            assignment.probes.extend((!probe.addresses.is_empty()).then_some(probe));
-        }
+                untranslated.iter().flat_map(|(host, port)| host.bytes().chain(port.to_be_bytes()));
+            (!sample(wan).is_empty()).then(|| hash(bytes))
+        };
+        let assigned = table.assign(&node, addresses, now).into_iter();
+        assignment
+            .probes
+            .extend(assigned.map(|(path, route)| probes::probe(&view, path, route, wan)));
         self.context.federation_answer(1, &assignment)
     }
 
     pub(crate) fn path_coverage(&self) -> PathCoverage {
-        self.failover.signals.paths.lock().coverage(self.failover.start.elapsed())
+        self.failover.signals.paths.lock().coverage()
     }
 
     pub(crate) fn record_errors(&self, report: &TrafficReport, authorizer: &Authorizer) {
@@ -122,20 +126,32 @@ impl FailoverRequests {
             Reporter::Token(short_hash(authorizer.token().accessor.as_bytes()))
         };
         let now = self.failover.start.elapsed();
-        self.failover.signals.errors.lock().record(&self.context.home, report, reporter, now);
+        // Most reports are about known targets, and need no view.
+        let view = LazyCell::new(|| self.failover.view());
+        let has_instances = |key: &LimitKey| is_registered(&view, key);
+        let mut table = self.failover.signals.errors.lock();
+        table.record(&self.context.home, report, reporter, has_instances, now);
     }
 
-    /// Returns, for each of at most `TARGETS_MAX` targets with errors, the observers that have
-    /// reported to this server. Only the leader gets such reports.
+    /// Returns what this server knows about the targets that have or had errors. Only the leader gets reports.
     pub(crate) fn suspect_observers(&self) -> Vec<TargetObservers> {
-        self.observers(self.suspects(&self.failover.view()))
+        let state = self.context.raft.view().load();
+        let stored =
+            state.caller_limits().all().filter(|(_, limit)| limit.failed_percent.is_some());
+        let mut keys = BTreeSet::from_iter(stored.map(|(key, _)| key.clone()));
+        keys.extend(self.failover.signals.errors.lock().suspects().cloned());
+        self.observers(keys)
     }
 
-    /// Answers a remote leader with the observers of local targets: the targets that `suspects`
-    /// returns, and the requested `services`.
+    /// Returns the services whose errors may be unknown, because the leader has no room for them.
+    pub(crate) fn dropped_errors(&self) -> BTreeSet<FoldedKey> {
+        self.failover.signals.errors.lock().overflows()
+    }
+
+    /// Answers a remote leader with the observers of local targets: those with errors, and the requested `services`.
     fn local_observers(&self, services: &[Text]) -> Result<Answer, RpcError> {
         let home = &self.context.home;
-        let mut keys = self.suspects(&self.failover.view());
+        let mut keys = self.failing_targets();
         keys.retain(|(_, dc)| dc == home);
         keys.extend(
             services.iter().take(TARGETS_MAX).map(|service| (service.clone(), home.clone())),
@@ -143,18 +159,21 @@ impl FailoverRequests {
         self.context.federation_answer(1, &self.observers(keys))
     }
 
-    /// Returns at most `TARGETS_MAX` targets with errors in the local reports. Reports may name any
-    /// service, so only targets with instances count.
-    pub(super) fn suspects(&self, view: &FederationView) -> BTreeSet<LimitKey> {
-        let mut table = self.failover.signals.errors.lock();
-        table.suspects().filter(|key| is_registered(view, key)).take(TARGETS_MAX).cloned().collect()
+    /// Returns at most `TARGETS_MAX` targets with current errors in the local reports.
+    pub(super) fn failing_targets(&self) -> BTreeSet<LimitKey> {
+        self.failover.signals.errors.lock().failing().cloned().collect()
     }
 
     fn observers(&self, keys: BTreeSet<LimitKey>) -> Vec<TargetObservers> {
+        let state = self.context.raft.view().load();
         let table = self.failover.signals.errors.lock();
         let now = self.failover.start.elapsed();
-        let all = keys.iter().map(|key| table.observers(key, now));
-        all.filter(|target| !target.observers.is_empty()).collect()
+        let all = keys.iter().map(|key| TargetObservers {
+            failed_percent: state.caller_limits().get(key).and_then(|limit| limit.failed_percent),
+            ..table.observers(key, now)
+        });
+        all.filter(|target| !target.observers.is_empty() || target.failed_percent.is_some())
+            .collect()
     }
 
     async fn error_rates(
@@ -233,6 +252,7 @@ impl FailoverRequests {
             errors: counts.errors,
             latency_ms: counts.latency_ms(),
             action: note.map(|note| note.to_string()),
+            not_checked: counts.coverage.not_checked().map(str::to_owned),
         };
         let mut rates = Vec::new();
         let table = signals.errors.lock();
@@ -306,7 +326,7 @@ impl FailoverRequests {
     }
 }
 
-pub(super) fn is_registered(view: &FederationView, (service, dc): &LimitKey) -> bool {
+pub(crate) fn is_registered(view: &FederationView, (service, dc): &LimitKey) -> bool {
     let count = view.count(dc, &FailoverTarget::local(service.clone()).count_lookup(None));
     count.is_ok_and(|count| count.total > 0)
 }

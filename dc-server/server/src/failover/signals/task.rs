@@ -12,6 +12,7 @@ use std::{
 };
 
 use api::{
+    acl::DefaultPolicy,
     catalog::{Text, fold},
     config_entry::SERVICE_RESOLVER,
     failover_policy::ErrorResponse,
@@ -29,10 +30,12 @@ use tracing::warn;
 use super::{
     announcements::Announcements,
     error_moves::{self, MoveFacts, MoveNote},
-    evidence::{Evidence, TargetObservers},
-    paths::PathVerdict,
-    probes::{LocalProxies, paths_of},
-    requests::TARGETS_MAX,
+    error_table::TARGETS_MAX,
+    evidence::{Evidence, Outlook, TargetObservers},
+    observer_series::SILENCE_MAX,
+    requests::is_registered,
+    route_results::PathVerdict,
+    routes::{MeshCallers, paths_of},
 };
 use crate::{
     context::decode,
@@ -59,6 +62,13 @@ const EXCHANGE_LIFE: Duration = Duration::from_secs(30);
 /// checks yet. It begins without reports, and spare agents only ask for probes every 30 s.
 const LEADER_GRACE: Duration = Duration::from_secs(45);
 
+/// The lowest error rate that is stored. It is well above the rate at which errors end, so that a service near that
+/// rate causes no stream of writes.
+const STORED_RATE_MIN: f64 = 0.1;
+
+/// How long a stored error rate outlasts the last report that has confirmed it.
+const STORED_RATE_LIFE: Duration = Duration::from_secs(15 * 60);
+
 /// Maximum number of targets whose lookups move because of errors at the same time. Errors of more targets
 /// probably have a common cause, which an operator should look at.
 const MOVES_MAX: usize = 10;
@@ -68,6 +78,8 @@ const BATCH_LEN: usize = 256;
 
 pub struct SignalRecorder {
     requests: Arc<FailoverRequests>,
+    /// Decides which of the declared callers of a service may really call it.
+    default_intention: DefaultPolicy,
     /// The observers that remote datacenters have for their own instances, each with the time at which they
     /// arrived here.
     remote: Mutex<BTreeMap<LimitKey, (Instant, TargetObservers)>>,
@@ -84,14 +96,16 @@ struct LeaderMemory {
     refreshed: Option<Instant>,
     /// Each stored move as it was last seen, and since when it has been unchanged.
     moves: BTreeMap<LimitKey, (ErrorMove, Instant)>,
+    /// When reports have last confirmed each stored error rate.
+    confirmed: BTreeMap<LimitKey, Instant>,
 }
 
 /// The new limit of each target whose limit differs from the stored one.
 type NewLimits = BTreeMap<LimitKey, CallerLimit>;
 
 impl SignalRecorder {
-    pub fn new(requests: Arc<FailoverRequests>) -> Self {
-        Self { requests, remote: Mutex::default(), wanted: Mutex::default() }
+    pub fn new(requests: Arc<FailoverRequests>, default_intention: DefaultPolicy) -> Self {
+        Self { requests, default_intention, remote: Mutex::default(), wanted: Mutex::default() }
     }
 
     /// Runs until the future is dropped. Every server runs it, but only the leader stores limits. A server
@@ -115,8 +129,12 @@ impl SignalRecorder {
                 }
                 continue;
             }
-            let new =
-                || LeaderMemory { since: Instant::now(), refreshed: None, moves: BTreeMap::new() };
+            let new = || LeaderMemory {
+                since: Instant::now(),
+                refreshed: None,
+                moves: BTreeMap::new(),
+                confirmed: BTreeMap::new(),
+            };
             if let Err(error) = self.check(memory.get_or_insert_with(new), &mut announcements).await
             {
                 warn!(%error, "could not store the limits for failed paths and errors, retrying");
@@ -134,11 +152,16 @@ impl SignalRecorder {
         if memory.refreshed.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL) {
             memory.refreshed = Some(Instant::now());
             self.plan_paths(&view).await;
-            failover.signals.errors.lock().expire(failover.start.elapsed());
+            failover
+                .signals
+                .errors
+                .lock()
+                .expire(|key| is_registered(&view, key), failover.start.elapsed());
             announcements.update_metrics(failover, &view);
         }
         let mut limits = self.path_limits(&view, memory);
         let notes = self.add_error_limits(&view, memory, &mut limits)?;
+        self.add_error_rates(&view, memory, &mut limits);
         let change = |(key, after)| LimitChange { before: stored(&view, &key), key, after };
         let changes = Vec::from_iter(limits.into_iter().map(change));
         if self.requests.store_limits(&changes).await? {
@@ -149,37 +172,43 @@ impl SignalRecorder {
 
     async fn plan_paths(&self, view: &FederationView) {
         let table = &self.requests.failover.signals.paths;
-        let mut routes = BTreeMap::new();
+        let mut paths = BTreeMap::<_, BTreeMap<_, _>>::new();
         if table.lock().has_agents(self.requests.failover.start.elapsed()) {
-            let proxies = LocalProxies::of(view);
+            let callers = MeshCallers::of(view, self.default_intention);
             for (position, service) in view.service_names().iter().enumerate() {
                 if position % BATCH_LEN == BATCH_LEN - 1 {
                     yield_now().await;
                 }
-                routes.extend(paths_of(view, &proxies, service));
+                // Several services may lead to the same path. Its known callers count, if it has any.
+                for (path, routes) in paths_of(view, &callers, service) {
+                    let all = paths.entry(path).or_default();
+                    for (route, caller) in routes {
+                        let known: &mut Option<Text> = all.entry(route).or_default();
+                        *known = known.take().or(caller);
+                    }
+                    if all.values().any(Option::is_some) {
+                        all.retain(|_, caller| caller.is_some());
+                    }
+                }
             }
         }
-        table.lock().set_paths(routes);
+        table.lock().set_paths(paths);
     }
 
     /// Returns the limits whose path has newly failed, been confirmed as failed, or recovered.
     /// After `LEADER_GRACE`, a path that no agent checks counts as recovered.
     fn path_limits(&self, view: &FederationView, memory: &LeaderMemory) -> NewLimits {
         let table = self.requests.failover.signals.paths.lock();
-        let now = self.requests.failover.start.elapsed();
         let known = view.rules().caller_limits().all().filter(|(_, limit)| limit.path.is_some());
         let known = known
             .map(|((service, dc), _)| ServicePath { service: service.clone(), dc: dc.clone() });
         let mut limits = NewLimits::new();
         for path in known.chain(table.failed().cloned()) {
-            let verdict = table.verdict(&path, now);
+            let verdict = table.verdict(&path);
             let key = (path.service, path.dc);
             let before = stored(view, &key);
-            let is_confirmed = before.path.as_ref().map(PathFailure::is_confirmed);
             let path = match verdict {
-                // Only store a failure that is new or newly confirmed (`None < Some(false) < Some(true)`).
-                // Its error text may differ with each probe, which is not worth a write.
-                PathVerdict::Failed(failure) if Some(failure.is_confirmed()) > is_confirmed => {
+                PathVerdict::Failed(failure) if is_news(&failure, before.path.as_ref()) => {
                     Some(failure)
                 }
                 PathVerdict::Failed(_) | PathVerdict::Pending => continue,
@@ -208,7 +237,7 @@ impl SignalRecorder {
             .filter_map(|(key, it)| Some((key.clone(), it.errors?)));
         let mut moves: BTreeMap<_, _> = stored_moves.into_iter().collect();
         memory.moves.retain(|key, (seen, _)| moves.get(key) == Some(seen));
-        let mut keys = self.requests.suspects(view);
+        let mut keys = self.requests.failing_targets();
         keys.extend(
             self.remote
                 .lock()
@@ -224,10 +253,12 @@ impl SignalRecorder {
             let unchanged_for = known.map_or(Duration::ZERO, |known| {
                 memory.moves.entry(key.clone()).or_insert((known, Instant::now())).1.elapsed()
             });
-            let has_room = || has_room(view, &moves, &key.1);
+            let has_room = has_room(view, &moves, &key.1);
             let (next, note) =
                 self.next_move(view, &key, known, unchanged_for, has_room, &mut wanted)?;
-            if next.is_none() && known.is_some() && memory.since.elapsed() < LEADER_GRACE {
+            // A new leader cannot know yet that reports have stopped.
+            let grace = if note == Some(MoveNote::Unreported) { SILENCE_MAX } else { LEADER_GRACE };
+            if next.is_none() && known.is_some() && memory.since.elapsed() < grace {
                 continue;
             }
             notes.extend(note.map(|note| (key.clone(), note)));
@@ -249,7 +280,7 @@ impl SignalRecorder {
         key: &LimitKey,
         known: Option<ErrorMove>,
         unchanged_for: Duration,
-        has_room: impl FnOnce() -> bool,
+        has_room: bool,
         wanted: &mut BTreeSet<Text>,
     ) -> Result<(Option<ErrorMove>, Option<MoveNote>), RpcError> {
         let subject = FailoverSubject::service(&key.0);
@@ -267,17 +298,56 @@ impl SignalRecorder {
         wanted.extend(keys.iter().map(|(service, _)| service.clone()));
         let evidence = Vec::from_iter(keys.iter().map(|key| self.evidence(key)));
         let statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
-        let has_room =
-            known.is_some() || (evidence[source].remaining_errors().is_some() && has_room());
+        let is_reported = {
+            let table = self.requests.failover.signals.errors.lock();
+            keys.iter().any(|key| table.is_reported(key, self.requests.failover.start.elapsed()))
+        };
         let facts = MoveFacts {
             policy: &plan.policy,
             statuses: &statuses,
             evidence: &evidence,
             source,
             has_room,
+            is_unreported: !is_reported && !evidence[source].is_current(),
             unchanged_for,
         };
         Ok(error_moves::next(known, &facts))
+    }
+
+    /// Adds to `limits` the confirmed error rates of the local reports, and removes a rate when a recovery is confirmed.
+    fn add_error_rates(
+        &self,
+        view: &FederationView,
+        memory: &mut LeaderMemory,
+        limits: &mut NewLimits,
+    ) {
+        let failover = &self.requests.failover;
+        let with_rate =
+            view.rules().caller_limits().all().filter(|(_, it)| it.failed_percent.is_some());
+        let mut keys = BTreeSet::from_iter(with_rate.map(|(key, _)| key.clone()));
+        memory.confirmed.retain(|key, _| keys.contains(key));
+        keys.extend(self.requests.failing_targets());
+
+        for key in keys {
+            let local = failover.signals.errors.lock().observers(&key, failover.start.elapsed());
+            let evidence = Evidence::new(&local.observers, &[]);
+            let known = stored(view, &key).failed_percent;
+            let next = if let Some(rate) = evidence.confirmed_errors() {
+                memory.confirmed.insert(key.clone(), Instant::now());
+                next_percent(known, rate)
+            } else {
+                let has_recovered = evidence.outlook(|observer| !observer.has_errors())
+                    == Outlook::Recovered { is_confirmed: true };
+                let is_old = memory.confirmed.get(&key).unwrap_or(&memory.since).elapsed()
+                    >= STORED_RATE_LIFE;
+                let is_gone = memory.since.elapsed() >= LEADER_GRACE && !is_registered(view, &key);
+                known.filter(|_| !(has_recovered || is_old || is_gone))
+            };
+            if next != known {
+                limits.entry(key.clone()).or_insert_with(|| stored(view, &key)).failed_percent =
+                    next;
+            }
+        }
     }
 
     fn evidence(&self, key: &LimitKey) -> Evidence {
@@ -324,6 +394,23 @@ impl SignalRecorder {
 
 fn stored(view: &FederationView, key: &LimitKey) -> CallerLimit {
     view.rules().caller_limits().get(key).cloned().unwrap_or_default()
+}
+
+/// Returns whether a failure of a path is worth a write: it is new, more agents confirm it, or some callers can connect
+/// again. Its text may differ with each probe.
+fn is_news(failure: &PathFailure, stored: Option<&PathFailure>) -> bool {
+    stored.is_none_or(|stored| {
+        (failure.is_confirmed() && !stored.is_confirmed())
+            || failure.agents.is_empty() != stored.agents.is_empty()
+    })
+}
+
+/// Returns the percentage to store for a confirmed error rate. The `known` one stays unless it is off by half.
+fn next_percent(known: Option<u8>, rate: f64) -> Option<u8> {
+    let percent = 100.0 * rate;
+    let is_near = |known: &u8| (1.0 / 1.5..1.5).contains(&(percent / f64::from(*known)));
+    let is_wanted = known.is_some() || rate >= STORED_RATE_MIN;
+    known.filter(is_near).or(is_wanted.then_some(percent.round() as u8))
 }
 
 /// Returns whether another service may begin to move away from `dc`. At most [`MOVES_MAX`] targets move in

@@ -15,7 +15,8 @@ use api::{
     catalog::Text,
     rpc::{Answer, Operation, RpcError, RpcRequest, operation::FederationScope},
 };
-use tokio::time::Instant;
+use certs::expiry::ChainPosition;
+use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 
 use crate::{
@@ -25,11 +26,18 @@ use crate::{
     },
     failover::{
         requests::FailoverRequests,
+        signals::requests::is_registered,
         survey::local_waits,
-        usage::{RemoteUse, UsageReport},
+        usage::{RemoteUse, UsageReport, remote_uses::USES_MAX},
     },
     mesh::traffic::{self, ServiceTraffic},
 };
+
+/// How often ended locks and the lookups of former services are removed.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(30);
+
+/// The session of a lock or session, and the key that it must hold ([`RemoteUse::session_and_key`]).
+type Claim = (Text, Text);
 
 /// The usage report of each datacenter, or the reason why it has not answered.
 pub(crate) type UsageByDatacenter = BTreeMap<Datacenter, Result<Arc<UsageReport>, String>>;
@@ -86,12 +94,21 @@ impl FailoverRequests {
         let mut usage = self.failover.usage().report();
         let life = self.context.link.certificate_life().as_millis();
         usage.certificate_life_ms = u64::try_from(life).ok();
+        let earliest = self.context.link.earliest_expiry();
+        usage.expiring_authority =
+            (earliest.position != ChainPosition::Leaf).then(|| earliest.to_string());
         let state = self.context.raft.view().load();
         let limited = state.failovers().all().filter(|(_, failover)| failover.ignores_checks);
         usage.limited_services = limited.count();
         if self.context.raft.is_leader() {
             usage.traffic = self.traffic.totals(Instant::now());
+            // Reports may name any service. They must not make this report too long to be sent.
+            let view = self.failover.view();
+            usage.traffic.retain(view.home(), |service, dc| {
+                is_registered(&view, &(service.clone(), dc.clone()))
+            });
             usage.errors = self.suspect_observers();
+            usage.dropped_errors = self.dropped_errors();
             usage.paths = Some(self.path_coverage());
             usage.waiting =
                 local_waits(&state, &self.context.home).map(|(_, it)| it.clone()).collect();
@@ -137,8 +154,47 @@ impl FailoverRequests {
         request: &RpcRequest,
         usage: &mut UsageByDatacenter,
     ) {
-        let mut claims: BTreeMap<Datacenter, Vec<(Text, Text)>> = BTreeMap::new();
-        for used in usage.values().flatten().flat_map(|report| &report.uses) {
+        let uses = Vec::from_iter(usage.values().flatten().flat_map(|report| &report.uses));
+        let ended = self.ended_locks(request, uses).await;
+        for report in usage.values_mut().flatten() {
+            Arc::make_mut(report).uses.retain(|used| !has_ended(used, &ended));
+        }
+    }
+
+    /// Removes the entries of this server's usage whose subjects have ended. Runs until the future is dropped.
+    pub async fn prune_usage(self: Arc<Self>) {
+        let usage = self.failover.usage();
+        let mut checked_version = 0;
+        loop {
+            sleep(PRUNE_INTERVAL).await;
+            usage.uses.lock().expire(Instant::now());
+            let view = self.failover.view();
+            usage.prune_lookups(|service| {
+                view.datacenters()
+                    .iter()
+                    .any(|dc| is_registered(&view, &(service.clone(), dc.name.clone())))
+            });
+            drop(view);
+
+            // Only the other datacenter knows when a session expires. Asking is worth it when room gets short.
+            let is_crowded = usage.uses.lock().dependencies().count() >= USES_MAX / 4;
+            if is_crowded && usage.version() != checked_version {
+                checked_version = usage.version();
+                let asked_at = Instant::now();
+                let request = self
+                    .context
+                    .internal_request(Operation::RemoteUsage { scope: FederationScope::Server });
+                let uses = usage.report().uses;
+                let ended = self.ended_locks(&request, uses.iter().collect()).await;
+                usage.uses.lock().forget(asked_at, |used| has_ended(used, &ended));
+            }
+        }
+    }
+
+    /// Returns the locks and sessions among `uses` that have ended according to their datacenters.
+    async fn ended_locks(&self, request: &RpcRequest, uses: Vec<&RemoteUse>) -> BTreeSet<Claim> {
+        let mut claims: BTreeMap<Datacenter, Vec<Claim>> = BTreeMap::new();
+        for used in uses {
             if let Some(claim) = used.session_and_key() {
                 claims.entry(used.dc.clone()).or_default().push(claim);
             }
@@ -161,11 +217,7 @@ impl FailoverRequests {
             let over = claims[&dc].iter().zip(held).filter(|(_, is_held)| !is_held);
             ended.extend(over.map(|(claim, _)| claim.clone()));
         }
-        let has_ended =
-            |used: &RemoteUse| used.session_and_key().is_some_and(|it| ended.contains(&it));
-        for report in usage.values_mut().flatten() {
-            Arc::make_mut(report).uses.retain(|used| !has_ended(used));
-        }
+        ended
     }
 
     /// Answers [`Operation::HeldLocks`]: for each pair, whether the session exists and holds the key. An
@@ -182,6 +234,10 @@ impl FailoverRequests {
         };
         self.context.federation_answer(1, &Vec::from_iter(sessions_and_keys.iter().map(is_held)))
     }
+}
+
+fn has_ended(used: &RemoteUse, ended: &BTreeSet<Claim>) -> bool {
+    used.session_and_key().is_some_and(|claim| ended.contains(&claim))
 }
 
 /// Returns the traffic to the services of a datacenter that the proxies of all datacenters report.

@@ -7,7 +7,10 @@ use api::rpc::{
 use bytes::Bytes;
 use tokio::time::advance;
 
-use super::*;
+use super::{
+    remote_uses::{LOCK_SESSIONS_MAX, RARE_MEMORY, USES_MAX},
+    *,
+};
 use crate::failover::fixture::tagged;
 
 fn dc2() -> Datacenter {
@@ -131,6 +134,55 @@ async fn many_keys_do_not_displace_dependencies() {
     assert_eq!(names(&usage), ["config"]);
 }
 
+fn lock(name: &str, session: &str) -> RemoteUse {
+    RemoteUse { dc: dc2(), kind: UseKind::Lock, name: name.into(), session: session.into() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_keys_displaces_no_lock_and_is_reported_until_it_would_have_expired() {
+    let usage = Usage::default();
+    usage.record(lock("leader", "s1"));
+    (0..2 * USES_MAX).for_each(|key| repeat(&usage, &get(&format!("job/{key}"))));
+    repeat(&usage, &get("config"));
+    assert!(["leader", "config"].iter().all(|name| names(&usage).contains(&(*name).to_owned())));
+    assert_eq!(usage.report().dropped_uses, [(dc2(), UseKind::Key)].into());
+    advance(MEMORY).await;
+    assert_eq!(usage.report().dropped_uses, [].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn displaced_locks_count_by_their_session_until_that_table_is_full_too() {
+    let usage = Usage::default();
+    usage.record(lock("leader", "held"));
+    advance(RARE_MEMORY).await;
+    (0..2 * USES_MAX).for_each(|job| usage.record(lock(&format!("job/{job}"), &job.to_string())));
+    usage.forget(|used| &*used.session != "held");
+    assert_eq!(
+        (usage.report().uses, usage.report().dropped_uses),
+        (vec![lock("", "held")], [].into())
+    );
+
+    (0..2 * LOCK_SESSIONS_MAX).for_each(|job| usage.record(lock("job", &job.to_string())));
+    let restarted = Usage::default();
+    restarted.restore(usage.to_saved());
+    assert_eq!(restarted.report().dropped_uses, [(dc2(), UseKind::Lock)].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn lookups_of_former_services_make_room() {
+    let usage = Usage::default();
+    usage.record_lookup(&"db".into(), &tagged("db", "primary"));
+    for job in 0..2 * LOOKUPS_LEN_MAX / LOOKUP_LEN_MIN {
+        let name = format!("job-{job}");
+        usage.record_lookup(&name.as_str().into(), &tagged(&name, "a"));
+        if job % 1000 == 0 {
+            usage.prune_lookups(|service| &**service == "db");
+        }
+    }
+    assert!(usage.report().lookups.contains(&tagged("db", "primary")));
+    assert_eq!(usage.report().dropped_lookups, [].into());
+}
+
 #[tokio::test(start_paused = true)]
 async fn many_lookups_of_one_service_do_not_displace_those_of_others() {
     let usage = Usage::default();
@@ -141,6 +193,7 @@ async fn many_lookups_of_one_service_do_not_displace_those_of_others() {
     }
     let lookups = usage.report().lookups;
     assert!(lookups.contains(&tagged("db", "primary")));
+    assert_eq!(usage.report().dropped_lookups, ["web".into()].into());
     assert!(lookups.len() <= SERVICE_LOOKUPS_LEN_MAX / 1000, "{}", lookups.len());
 }
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use prost::Message;
 use serde_json::Value;
 
-use super::tls::inline;
+use super::{failure_log::FailureLog, tls::inline};
 use crate::{
     encoding::pack,
     messages::{
@@ -32,23 +32,27 @@ pub(super) fn of_filter(logs: &AccessLogs) -> AccessLog {
 /// Logs the connections that reach no filter.
 pub(super) fn of_listener(logs: &AccessLogs) -> Option<AccessLog> {
     let no_route = ResponseFlagFilter { flags: vec!["NR".to_owned()] };
-    let filter = Some(AccessLogFilter { response_flag_filter: Some(no_route) });
+    let filter =
+        Some(AccessLogFilter { response_flag_filter: Some(no_route), status_code_filter: None });
     logs.has_listener_logs.then(|| AccessLog { filter, ..of_filter(logs) })
 }
 
-/// Returns an encoded listener without its logs; `None` if it has none.
+/// Returns an encoded listener without its configured logs; `None` if it has none.
 pub(crate) fn remove(encoded: &Bytes) -> Option<Bytes> {
     let mut listener = Listener::decode(encoded.clone()).ok()?;
     listener.access_log.clear();
+    let is_for_agent = |log: &AccessLog| FailureLog::from_name(&log.name).is_some();
     let filters = listener.filter_chains.iter_mut().flat_map(|chain| &mut chain.filters);
     for config in filters.filter_map(|filter| filter.typed_config.as_mut()) {
         let content = config.value.clone();
         if config.type_url == TcpProxy::TYPE_URL {
-            let filter = TcpProxy::decode(content).ok()?;
-            *config = pack(&TcpProxy { access_log: Vec::new(), ..filter })?;
+            let mut filter = TcpProxy::decode(content).ok()?;
+            filter.access_log.retain(is_for_agent);
+            *config = pack(&filter)?;
         } else if config.type_url == HttpConnectionManager::TYPE_URL {
-            let filter = HttpConnectionManager::decode(content).ok()?;
-            *config = pack(&HttpConnectionManager { access_log: Vec::new(), ..filter })?;
+            let mut filter = HttpConnectionManager::decode(content).ok()?;
+            filter.access_log.retain(is_for_agent);
+            *config = pack(&filter)?;
         }
     }
     (listener.encoded_len() < encoded.len()).then(|| listener.encode_to_vec().into())

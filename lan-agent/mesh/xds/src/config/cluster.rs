@@ -112,7 +112,8 @@ impl Builder<'_> {
         let is_provisional = self.proxy.inputs.misses() > misses && hosts[0].is_empty();
         let cluster = self.cluster(&name, &plan, &hosts);
         self.config.snapshot.add(&name, &cluster, is_provisional);
-        self.config.snapshot.add(&name, &endpoints::assignment(&name, hosts), is_provisional);
+        let assignment = endpoints::assignment(&name, hosts, plan.protocol);
+        self.config.snapshot.add(&name, &assignment, is_provisional);
         self.clusters.insert(name.clone(), (plan, has_hosts || is_provisional));
         (name, has_hosts || is_provisional)
     }
@@ -197,7 +198,7 @@ impl Builder<'_> {
             // A cluster can have an address only once, so each further peer there needs a relay.
             let address = if peers.len() == 1 {
                 socket_address(addr)
-            } else if self.proxy.has_relays {
+            } else if self.proxy.features.has_relays {
                 self.proxy.relays.insert(addr);
                 endpoints::relayed(addr, &peer)
             } else {

@@ -13,7 +13,9 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use super::{listener, tls::Peer};
+use api::protocol::Protocol;
+
+use super::{HTTP_SUB_ZONE, listener, tls::Peer};
 use crate::{
     encoding::{duration, socket_address, struct_of},
     messages::{
@@ -26,6 +28,7 @@ use crate::{
 
 /// The key in the metadata of an endpoint that selects its TLS settings.
 pub(super) const PEER_KEY: &str = "peer";
+pub(super) const METADATA_NAMESPACE: &str = "envoy.transport_socket_match";
 
 /// In percent. A priority or a locality keeps its share while one in a thousand of its endpoints works.
 const OVERPROVISIONING: u32 = 100_000;
@@ -46,11 +49,20 @@ pub(super) struct Host {
 }
 
 /// Empty priorities are skipped.
-pub(super) fn assignment(cluster: &str, priorities: Vec<Vec<Host>>) -> ClusterLoadAssignment {
+pub(super) fn assignment(
+    cluster: &str,
+    priorities: Vec<Vec<Host>>,
+    protocol: Protocol,
+) -> ClusterLoadAssignment {
+    // Load reports repeat the locality, and so tell whether they count requests or connections.
+    let sub_zone = if protocol.is_http() { HTTP_SUB_ZONE } else { "" };
     let priorities = priorities.into_iter().filter(|hosts| !hosts.is_empty());
     ClusterLoadAssignment {
         cluster_name: cluster.to_owned(),
-        endpoints: priorities.zip(0..).flat_map(|(hosts, at)| localities(hosts, at)).collect(),
+        endpoints: priorities
+            .zip(0..)
+            .flat_map(|(hosts, at)| localities(hosts, at, sub_zone))
+            .collect(),
         policy: Some(AssignmentPolicy { overprovisioning_factor: Some(OVERPROVISIONING) }),
     }
 }
@@ -107,14 +119,13 @@ fn relay_name(addr: SocketAddr) -> String {
     format!("{}{addr}", super::RELAY_PREFIX)
 }
 
-fn localities(hosts: Vec<Host>, priority: u32) -> Vec<LocalityLbEndpoints> {
+fn localities(hosts: Vec<Host>, priority: u32, sub_zone: &str) -> Vec<LocalityLbEndpoints> {
     let weights = || hosts.iter().map(|host| host.weight);
     let unit =
         weights().fold(0, common_divisor).max(weights().sum::<u64>().div_ceil(WEIGHT_SUM_MAX));
     let mut groups = BTreeMap::<_, Vec<LbEndpoint>>::new();
     for Host { address, peer, weight, name } in hosts {
-        let selector =
-            ("envoy.transport_socket_match".to_owned(), struct_of(PEER_KEY, &peer.key()));
+        let selector = (METADATA_NAMESPACE.to_owned(), struct_of(PEER_KEY, &peer.key()));
         groups.entry((peer.dc, peer.service)).or_default().push(LbEndpoint {
             endpoint: host_endpoint(address, name),
             metadata: Some(Metadata { filter_metadata: [selector].into() }),
@@ -122,7 +133,7 @@ fn localities(hosts: Vec<Host>, priority: u32) -> Vec<LocalityLbEndpoints> {
         });
     }
     let locality = |((region, zone), lb_endpoints): (_, Vec<LbEndpoint>)| LocalityLbEndpoints {
-        locality: Some(Locality { region, zone }),
+        locality: Some(Locality { region, zone, sub_zone: sub_zone.to_owned() }),
         load_balancing_weight: lb_endpoints.iter().map(|it| it.load_balancing_weight).sum(),
         lb_endpoints,
         priority,
@@ -151,7 +162,7 @@ mod tests {
             name: String::new(),
         };
         let hosts = priorities.iter().map(|hosts| hosts.iter().map(host).collect()).collect();
-        let localities = assignment("db", hosts).endpoints.into_iter();
+        let localities = assignment("db", hosts, Protocol::Tcp).endpoints.into_iter();
         localities
             .map(|it| (it.priority, it.locality.unwrap().region, it.load_balancing_weight.unwrap()))
             .collect()

@@ -11,14 +11,14 @@ use std::{
 
 use discovery::{ingress_ports::HEAD_TIMEOUT, settings::ProxySettings};
 
-use super::{Builder, access_log};
+use super::{Builder, access_log, failure_log::FailureLog};
 use crate::{
     encoding::{dual_address, duration, from_stream, pack, socket_address},
     messages::{
-        Address, BackoffStrategy, CommonHttpOptions, ConnectionBalanceConfig, ExactBalance, Filter,
-        FilterChain, FilterChainMatch, Http1ProtocolOptions, HttpConnectionManager, HttpFilter,
-        HttpTracing, Listener, ListenerFilter, Named, Percent, Rds, Router, TcpProxy, TlsInspector,
-        TrafficDirection, UpgradeConfig,
+        AccessLog, Address, BackoffStrategy, CommonHttpOptions, ConnectionBalanceConfig,
+        ExactBalance, Filter, FilterChain, FilterChainMatch, Http1ProtocolOptions,
+        HttpConnectionManager, HttpFilter, HttpTracing, Listener, ListenerFilter, Named, Percent,
+        Rds, Router, TcpProxy, TlsInspector, TrafficDirection, UpgradeConfig,
     },
 };
 
@@ -38,22 +38,39 @@ impl Builder<'_> {
     }
 
     pub(super) fn tcp_filter(&self, stat_prefix: &str, cluster: &str) -> Filter {
-        let access_log = self.access_logs.iter().map(access_log::of_filter).collect();
+        let access_log = self.filter_logs(FailureLog::Connections);
         filter(&TcpProxy { access_log, ..tcp_proxy(stat_prefix, cluster) })
     }
 
     /// Adds the settings that apply to all HTTP listeners of the proxy.
-    pub(super) fn http_filter(&self, http: HttpConnectionManager) -> Filter {
+    pub(super) fn http_filter(&self, mut http: HttpConnectionManager) -> Filter {
         let options = &self.settings.options;
         let headers_kib = options.max_request_headers_kb.min(HEADERS_KIB_MAX) as u32;
         // As with Consul, applications decide which requests are traced.
         let tracing = HttpTracing { random_sampling: Some(Percent { value: 0.0 }) };
+        let router =
+            Router { upstream_log: Vec::from_iter(self.failure_log(FailureLog::Attempts)) };
+        http.http_filters
+            .push(HttpFilter { name: "router".to_owned(), typed_config: pack(&router) });
         filter(&HttpConnectionManager {
-            access_log: self.access_logs.iter().map(access_log::of_filter).collect(),
+            access_log: self.filter_logs(FailureLog::Cancelled),
             tracing: options.envoy_tracing_json.is_string().then_some(tracing),
             max_request_headers_kb: (headers_kib > 0).then_some(headers_kib),
             ..http
         })
+    }
+
+    /// Returns the configured access log, and the log for the failures of a filter.
+    fn filter_logs(&self, failures: FailureLog) -> Vec<AccessLog> {
+        self.access_logs
+            .iter()
+            .map(access_log::of_filter)
+            .chain(self.failure_log(failures))
+            .collect()
+    }
+
+    fn failure_log(&self, log: FailureLog) -> Option<AccessLog> {
+        Some(log.access_log(self.proxy.features.log_token.as_ref()?))
     }
 }
 
@@ -169,15 +186,11 @@ pub(super) fn tcp_proxy(stat_prefix: &str, cluster: &str) -> TcpProxy {
     }
 }
 
-/// Serves HTTP/1, HTTP/2 and WebSocket with the routes of this name.
+/// Serves HTTP/1, HTTP/2 and WebSocket with the routes of this name. [`Builder::http_filter`] adds the router.
 pub(super) fn http(stat_prefix: &str, routes: &str) -> HttpConnectionManager {
     HttpConnectionManager {
         stat_prefix: stat_prefix.to_owned(),
         rds: Some(Rds { config_source: from_stream(), route_config_name: routes.to_owned() }),
-        http_filters: vec![HttpFilter {
-            name: "router".to_owned(),
-            typed_config: pack(&Router {}),
-        }],
         http_protocol_options: Some(Http1ProtocolOptions {
             accept_http_10: true,
             default_host_for_http_10: "localhost".to_owned(),

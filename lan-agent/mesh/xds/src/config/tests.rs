@@ -104,7 +104,8 @@ impl FixedAgent {
     async fn config(&self, kind: &str) -> Arc<ProxyConfig> {
         let inputs =
             Inputs::new(AgentApi::new(self.clone()), Default::default(), Default::default());
-        let config = watch(kind.to_owned(), true, inputs).get().await;
+        let features = Features { has_relays: true, log_token: None };
+        let config = watch(kind.to_owned(), features, inputs).get().await;
         assert!(config.snapshot.is_complete, "{kind}");
         config
     }

@@ -6,6 +6,7 @@
 //! ```
 
 mod recovery;
+mod signals;
 
 use std::time::Duration;
 
@@ -58,6 +59,8 @@ pub(super) enum Incident {
     LeaderWithoutWan,
     /// The lines of a datacenter pause for a moment.
     Pause(usize),
+    /// The datacenter is lost while those that would take over have faults that only callers see, drawn from this seed.
+    HiddenFaults(usize, u64),
 }
 
 struct Day {
@@ -234,6 +237,7 @@ impl Day {
             Incident::Rebuild(dc) => self.check_rebuild(dc),
             Incident::LeaderWithoutWan => self.check_leader_without_wan(),
             Incident::Pause(dc) => return self.check_pause(dc),
+            Incident::HiddenFaults(dc, seed) => self.check_hidden_faults(dc, seed),
         }
 
         // The other datacenters have seen a failure, so their operators permit the manual returns.
@@ -437,6 +441,9 @@ impl std::fmt::Display for Incident {
             Self::Rebuild(dc) => write!(f, "dc{} is rebuilt from its backup", dc + 1),
             Self::LeaderWithoutWan => write!(f, "dc2 fails while the leader of dc1 has no WAN"),
             Self::Pause(dc) => write!(f, "the lines of dc{} pause", dc + 1),
+            Self::HiddenFaults(dc, _) => {
+                write!(f, "dc{} is switched off beside hidden faults", dc + 1)
+            }
         }
     }
 }

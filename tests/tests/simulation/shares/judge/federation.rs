@@ -7,8 +7,8 @@ use std::{sync::Arc, time::Duration};
 
 use api::{
     catalog::{
-        CatalogService, CheckStatus, Deregistration, DeregistrationTarget, HealthCheck,
-        LEASE_META_KEY, Registration, Weights,
+        CONSUL_SERVICE, CatalogService, CheckStatus, Deregistration, DeregistrationTarget,
+        HealthCheck, LEASE_META_KEY, Registration, Weights,
     },
     rpc::{
         Consistency, FailoverExplain, Operation, RecordWrite, RpcRequest, operation,
@@ -251,6 +251,13 @@ impl Federation {
 
     pub(super) fn servers(dc: usize) -> &'static [usize] {
         SERVERS[dc]
+    }
+
+    /// Returns the node name of the first server of a datacenter.
+    pub(super) fn server_name(&self, dc: usize) -> String {
+        let state = self.cluster.state(SERVERS[dc][0]).unwrap();
+        let (host, _) = state.catalog().instances(&CONSUL_SERVICE.into()).next().unwrap();
+        host.node().value.name.to_string()
     }
 
     /// Restores the network, and then isolates a datacenter or switches its servers off.

@@ -16,6 +16,8 @@ pub(super) enum Property {
     NoDeadEnd,
     True,
     NoMemory,
+    /// About the services of an incident instead of a story.
+    Signals,
     /// A statistic: single violations are permitted.
     NoHarm,
 }

@@ -91,7 +91,7 @@ impl Loop {
         let service = service.into();
         let report =
             TrafficReport { node, proxy, service, inbound, upstreams: upstreams.collect() };
-        self.table.record(&dc(1), &report, reporter, self.now);
+        self.table.record(&dc(1), &report, reporter, |_| true, self.now);
     }
 
     fn run(&mut self, periods: usize, rate: ErrorRate<'_>) {
@@ -111,7 +111,7 @@ impl Loop {
                 inbound.counts.errors *= u64::from(sees_errors);
                 self.report("api", Reporter::Token(0), inbound, &[]);
             }
-            if self.known.is_some() || self.table.suspects().next().is_some() {
+            if self.known.is_some() || self.table.failing().next().is_some() {
                 self.decide();
             }
         }
@@ -126,6 +126,7 @@ impl Loop {
             evidence: &[1, 2].map(|number| Evidence::new(&observers(number), &[])),
             source: 0,
             has_room: true,
+            is_unreported: !self.table.is_reported(&("api".into(), dc(1)), self.now),
             unchanged_for: self.now - self.changed_at,
         };
         let (next, note) = next(self.known, &facts);
@@ -163,9 +164,35 @@ fn the_end_of_a_total_failure_shows_before_two_samples_of_a_quiet_service() {
 fn the_limit_ends_without_reports() {
     let mut run = Loop::new(0);
     run.run(5, DC1_FAILS);
-    run.requests = 0.0;
-    run.run(25, DC1_FAILS);
-    assert_eq!(run.steps, [75, 40, 5, 100]);
+    run.callers.clear();
+    run.run(24, DC1_FAILS);
+    assert_eq!((&*run.steps, run.note), (&[75, 40, 5, 100][..], Some(MoveNote::Unreported)));
+}
+
+#[test]
+fn a_new_leader_ends_no_move_while_few_reports_keep_coming() {
+    for seed in seeds::of(0..20) {
+        let mut run = Loop::new(seed);
+        run.run(5, DC1_FAILS);
+        run.table = ErrorTable::default();
+        run.requests = 0.5;
+        run.run(2000, &|_, dc, _| if dc == 0 { 1.0 } else { 0.0 });
+        assert_eq!(run.steps, STEPS);
+        run.run(6000, &|_, _, _| 0.0);
+        assert_eq!(run.known, None);
+    }
+}
+
+#[test]
+fn errors_that_have_just_ended_are_no_reason_for_a_note() {
+    let mut run = Loop::new(0);
+    run.policy.on_errors = ErrorResponse::Report;
+    run.run(5, &|_, _, _| 1.0);
+    for (caller, reporter) in run.callers.clone().into_iter().enumerate() {
+        run.report(&format!("caller{caller}"), reporter, Traffic::default(), &[traffic(20, 0)]);
+    }
+    run.decide();
+    assert_eq!(run.note, None);
 }
 
 #[test]
@@ -213,6 +240,7 @@ fn a_receiver_does_not_pass_its_overload_on() {
                 evidence: &evidence,
                 source: 1,
                 has_room: true,
+                is_unreported: false,
                 unchanged_for,
             },
         )

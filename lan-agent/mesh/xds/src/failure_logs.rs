@@ -1,0 +1,112 @@
+//! Receives the failures that Envoy's load reports lack, as access logs over gRPC.
+//!
+//! Load reports have no failed TCP connections and no cancelled requests, and leave out a datacenter to which no request
+//! could be sent. So each listener logs exactly these failures to the agent, which counts them until the next load
+//! report ([`crate::load_reports`]). Successful requests are not logged, and cost nothing.
+//!
+//! Each worker thread of Envoy opens a stream with its first failure. If the agent is away, Envoy drops the entries.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use api::acl::Secret;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tonic::{Status, Streaming};
+
+use crate::{
+    config::failure_log::{FailureLog, peer_of},
+    load_reports::Destination,
+    messages::{AccessLogCommon, StreamAccessLogsMessage, StreamAccessLogsResponse},
+    proxies::{Proxies, ProxyClient},
+    session::Responses,
+};
+
+/// A stream ends after this time without a failure, so that Envoy's threads do not keep connections open.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Maximum number of destinations with failures in one report of a proxy: far more than a sidecar has.
+const DESTINATIONS_MAX: usize = 4096;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Failures {
+    pub(crate) failed: u64,
+    pub(crate) cancelled: u64,
+}
+
+/// The failures of one proxy since its last load report.
+pub(crate) type ProxyFailures = Mutex<BTreeMap<Destination, Failures>>;
+
+/// The failures of each proxy, by its ID. They exist while the proxy sends load reports.
+#[derive(Default)]
+pub(crate) struct FailureTable(Mutex<BTreeMap<String, Weak<ProxyFailures>>>);
+
+impl FailureTable {
+    /// Counts the failures of a proxy for as long as the result exists. The two processes of a hot restart share it.
+    pub(crate) fn follow(&self, proxy: &str) -> Arc<ProxyFailures> {
+        let mut proxies = self.0.lock();
+        proxies.retain(|_, failures| failures.strong_count() > 0);
+        let failures = proxies.get(proxy).and_then(Weak::upgrade).unwrap_or_default();
+        proxies.insert(proxy.to_owned(), Arc::downgrade(&failures));
+        failures
+    }
+
+    fn get(&self, proxy: &str) -> Option<Arc<ProxyFailures>> {
+        self.0.lock().get(proxy)?.upgrade()
+    }
+}
+
+pub(crate) async fn serve(
+    proxies: Arc<Proxies>,
+    token: Secret,
+    mut requests: Streaming<StreamAccessLogsMessage>,
+    _responses: Responses<StreamAccessLogsResponse>,
+) -> Result<(), Status> {
+    let mut next = async || timeout(IDLE_TIMEOUT, requests.message()).await.unwrap_or(Ok(None));
+    let Some(mut message) = next().await? else { return Ok(()) };
+    let identifier = message.identifier.take().unwrap_or_default();
+    let client = ProxyClient { id: identifier.node.unwrap_or_default().id, token };
+    let Some(log) = FailureLog::from_name(&identifier.log_name) else {
+        return Err(Status::unimplemented("the agent does not collect access logs"));
+    };
+
+    loop {
+        proxies.authorize(&client).await?;
+        if let Some(failures) = proxies.failures.get(&client.id) {
+            let entries = message.tcp_logs.into_iter().flat_map(|logs| logs.log_entry);
+            count(&mut failures.lock(), log, entries.filter_map(|entry| entry.common_properties));
+        }
+        let Some(following) = next().await? else { return Ok(()) };
+        message = following;
+    }
+}
+
+fn count(
+    failures: &mut BTreeMap<Destination, Failures>,
+    log: FailureLog,
+    entries: impl Iterator<Item = AccessLogCommon>,
+) {
+    for entry in entries {
+        // If a later attempt has succeeded, the entry names that instance instead of the failed one.
+        if log == FailureLog::Connections && entry.upstream_local_address.is_some() {
+            continue;
+        }
+        let Some((service, dc)) = peer_of(&entry) else { continue };
+        let Some(destination) = Destination::of(&entry.upstream_cluster, service, dc) else {
+            continue;
+        };
+        if failures.len() >= DESTINATIONS_MAX && !failures.contains_key(&destination) {
+            host::metrics::count_overflow("envoy_failures");
+            continue;
+        }
+
+        let counts = failures.entry(destination).or_default();
+        match log {
+            FailureLog::Connections | FailureLog::Attempts => counts.failed += 1,
+            FailureLog::Cancelled => counts.cancelled += 1,
+        }
+    }
+}

@@ -206,10 +206,11 @@ fn lookups_avoid_a_path_that_all_agents_fail_to_use() {
         assert_contains(&readiness["NotChecked"], "callers in dc2 and dc3 can reach");
 
         federation.blocked = vec![true, true];
-        federation.run(8);
+        federation.run(10);
         let readiness = federation.readiness();
         assert_eq!(readiness["Ready"], "no");
         assert_contains(&readiness, "callers in dc1 cannot reach its instances in dc2: 10.99.1.");
+        assert_contains(&readiness, "no response, from agent0, agent1");
         let refused = federation.drain(None);
         assert!(
             refused["Drain"].is_null() && refused["Objections"][0]["Rule"] == "path",

@@ -156,9 +156,12 @@ impl Dispatcher {
         report: &TrafficReport,
         token: &Authorizer,
     ) -> Result<Answer, RpcError> {
-        // The errors count even if other reports have filled the table of traffic.
-        self.failover.record_errors(report, token);
-        self.mesh.record_traffic(report)
+        let recorded = self.mesh.record_traffic(report);
+        // The errors of a valid report count even if other reports have filled the table of traffic.
+        if matches!(recorded, Ok(_) | Err(RpcError::Busy(_))) {
+            self.failover.record_errors(report, token);
+        }
+        recorded
     }
 }
 

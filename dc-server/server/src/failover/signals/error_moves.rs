@@ -106,7 +106,10 @@ pub(super) fn next(
     };
     let next = match facts.evidence[facts.source].outlook(Observer::has_recovered) {
         Outlook::Errors(rate) => advance(known, rate, facts),
-        Outlook::Recovered { .. } => None,
+        // One of two callers that confirmed the errors may be gone for good, so a single one suffices in the end.
+        Outlook::Recovered { is_confirmed } => {
+            Some(known).filter(|_| !is_confirmed && facts.unchanged_for < RETRY_AFTER)
+        }
         Outlook::Undecided if facts.is_unreported => {
             return (None, (known.percent < 100).then_some(MoveNote::Unreported));
         }

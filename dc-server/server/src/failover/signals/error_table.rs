@@ -173,13 +173,13 @@ impl ErrorTable {
         let (current, silent): (Vec<_>, Vec<_>) =
             observers.filter(|(_, it)| it.has_errors()).partition(|(_, it)| it.is_current(now));
         let reporters = BTreeSet::from_iter(current.iter().map(|(_, it)| it.reporter()));
-        let is_confirmed = reporters.len() >= 2
-            || reporters.contains(&Reporter::Trusted)
-            || current.iter().any(|(name, _)| is_own(name, &key));
+        let own = current.iter().find(|(name, _)| is_own(name, &key)).map(|(_, it)| it.reporter());
+        let is_confirmed =
+            own.is_some() || reporters.len() >= 2 || reporters.contains(&Reporter::Trusted);
 
-        let suspect = match (reporters.first(), silent.first()) {
-            (Some(reporter), _) if is_confirmed => Some((Suspicion::Confirmed, *reporter)),
-            (Some(reporter), _) => Some((Suspicion::Unconfirmed, *reporter)),
+        let suspect = match (own.or(reporters.first().copied()), silent.first()) {
+            (Some(reporter), _) if is_confirmed => Some((Suspicion::Confirmed, reporter)),
+            (Some(reporter), _) => Some((Suspicion::Unconfirmed, reporter)),
             (None, Some((_, series))) => Some((Suspicion::Past, series.reporter())),
             (None, None) => None,
         };
@@ -232,13 +232,13 @@ impl ErrorTable {
     /// Returns the services whose errors may be unknown, because a limit was reached.
     pub(super) fn overflows(&mut self) -> BTreeSet<FoldedKey> {
         let beyond = self.ranking().iter().skip(TARGETS_MAX);
-        let confirmed = beyond.take_while(|(_, suspicion)| *suspicion == Suspicion::Confirmed);
+        let confirmed = beyond.filter(|(_, suspicion)| *suspicion == Suspicion::Confirmed);
         let mut services = BTreeSet::from_iter(confirmed.map(|((service, _), _)| service.clone()));
         services.extend(self.dropped.keys().cloned());
         services
     }
 
-    /// Within each suspicion, the tokens take turns, so that the many targets of one token displace none of another.
+    /// The tokens take turns, so that the many targets of one token displace none of another. Past errors come last.
     fn ranking(&mut self) -> &[(LimitKey, Suspicion)] {
         self.ranking.get_or_insert_with(|| {
             let mut turns = BTreeMap::<_, usize>::new();
@@ -246,14 +246,16 @@ impl ErrorTable {
             for (key, suspect) in &self.suspects {
                 let turn = turns.entry(*suspect).or_default();
                 *turn += 1;
-                ranked.push((suspect.0, *turn, key));
+                ranked.push(((suspect.0 == Suspicion::Past, *turn), suspect.0, key));
             }
             ranked.sort_unstable();
-            if ranked.get(TARGETS_MAX).is_some_and(|(suspicion, ..)| *suspicion != Suspicion::Past)
+            if ranked
+                .get(TARGETS_MAX)
+                .is_some_and(|(_, suspicion, _)| *suspicion != Suspicion::Past)
             {
                 count_overflow("failing_targets");
             }
-            ranked.into_iter().map(|(suspicion, _, key)| (key.clone(), suspicion)).collect()
+            ranked.into_iter().map(|(_, suspicion, key)| (key.clone(), suspicion)).collect()
         })
     }
 

@@ -41,6 +41,10 @@ const CLEARLY_WORSE_MARGIN: f64 = 0.25;
 /// [`SAMPLES_MAX`], but pausing a drain costs less.
 const FINDING_SAMPLES: usize = 2;
 
+/// Errors that have not lasted long enough for a finding leave the readiness unknown from this rate on. Chance does not
+/// reach it.
+const EARLY_RATE_MIN: f64 = 0.25;
+
 /// The token of a report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -74,9 +78,9 @@ pub struct Observer {
     pub is_current: bool,
     /// The completed samples, newest first.
     pub samples: Vec<ErrorSample>,
-    /// The requests so far, while there is no completed sample.
+    /// The requests since the last completed sample, if there is none or if they have errors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub first_requests: Option<ErrorSample>,
+    pub open_sample: Option<ErrorSample>,
     /// The number of requests that the observer has reported since its last report with an error.
     pub clean_requests: u64,
 }
@@ -171,12 +175,17 @@ impl Evidence {
             return Some(ReceiverErrors::LastKnown(self.stored_rate));
         }
 
-        let has_begun = |it: &&Observer| it.samples.len() < FINDING_SAMPLES && it.has_errors();
-        let begun = self.reporting().filter(has_begun).filter(is_worse);
-        let claims = Vec::from_iter(failing.into_iter().chain(begun));
-        let is_contradicted = self.current().any(|it| it.caller.is_none() && !it.has_errors());
-        let rate = lowest_rate(&claims, FINDING_SAMPLES);
-        (!claims.is_empty() && !is_contradicted).then_some(ReceiverErrors::Claimed(rate))
+        // A quiet service needs minutes for its samples, so the first errors count here.
+        let early_rate = |observer: &Observer| {
+            let rate = observer.latest().filter(|it| it.has_errors())?.rate();
+            let usual_rate = replaced.usual_rate(observer.caller.as_ref());
+            (rate >= EARLY_RATE_MIN && is_clearly_worse(rate, usual_rate)).then_some(rate)
+        };
+        let lasting = failing.iter().map(|observer| observer.rate(FINDING_SAMPLES));
+        let rate = lasting.chain(self.reporting().filter_map(early_rate)).reduce(f64::min)?;
+        let mut own = self.current().filter(|it| it.caller.is_none()).peekable();
+        let is_contradicted = own.peek().is_some() && !own.any(Observer::has_errors);
+        (!is_contradicted).then_some(ReceiverErrors::Claimed(rate))
     }
 
     /// Returns the error rate, from 0 to 1, if it has lasted long enough for a finding and is confirmed.
@@ -226,9 +235,8 @@ impl Evidence {
         }
 
         // A new leader has no samples of quiet observers yet, so their first errors count here.
-        failing.extend(
-            self.reporting().filter(|it| it.first_requests.is_some_and(|it| it.errors > 0)),
-        );
+        failing
+            .extend(self.reporting().filter(|it| it.open_sample.is_some_and(|it| it.errors > 0)));
         if recovered.is_empty() || self.is_confirmed(&failing, &failing) {
             return Outlook::Undecided;
         }
@@ -314,12 +322,16 @@ fn is_clearly_worse(rate: f64, usual: f64) -> bool {
 impl Observer {
     /// Returns whether the latest requests of the observer have errors.
     pub(super) fn has_errors(&self) -> bool {
-        self.samples.first().or(self.first_requests.as_ref()).is_some_and(ErrorSample::has_errors)
+        self.latest().is_some_and(ErrorSample::has_errors)
+    }
+
+    fn latest(&self) -> Option<&ErrorSample> {
+        self.open_sample.as_ref().or(self.samples.first())
     }
 
     /// Returns the error rate, from 0 to 1, over the last `samples` samples.
     fn rate(&self, samples: usize) -> f64 {
-        let last = || self.samples.iter().take(samples).chain(&self.first_requests);
+        let last = || self.samples.iter().take(samples).chain(&self.open_sample);
         let errors: f64 = last().map(|sample| sample.errors as f64).sum();
         errors / last().map(|sample| sample.requests as f64).sum::<f64>().max(1.0)
     }
@@ -350,6 +362,10 @@ fn highest_rate(samples: &[ErrorSample]) -> f64 {
 impl TargetObservers {
     pub(super) fn has_errors(&self) -> bool {
         self.observers.iter().any(|it| it.is_current && it.has_errors())
+    }
+
+    pub(super) fn has_samples(&self) -> bool {
+        self.observers.iter().any(|observer| !observer.samples.is_empty())
     }
 
     /// Returns the observers with the ages of their samples increased `by` the time since they were received.

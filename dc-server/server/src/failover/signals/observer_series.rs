@@ -133,13 +133,18 @@ impl ObserverSeries {
             reporter: self.reporter(),
             is_current: self.is_current(now),
             samples: self.samples.iter().map(|sample| sample.at(now)).collect(),
-            first_requests: self.samples.is_empty().then(|| self.open.at(now)),
+            open_sample: self.is_open_telling().then(|| self.open.at(now)),
             clean_requests: self.clean_requests,
         }
     }
 
     fn latest(&self) -> &Sample {
-        self.samples.front().unwrap_or(&self.open)
+        self.samples.front().filter(|_| !self.is_open_telling()).unwrap_or(&self.open)
+    }
+
+    /// Returns whether the open sample says more than the completed ones: there are none, or it already has errors.
+    fn is_open_telling(&self) -> bool {
+        self.samples.is_empty() || self.open.at(self.open.ended).has_errors()
     }
 }
 

@@ -4,8 +4,9 @@
 //! A *path* leads from this datacenter to the instances of a service in a remote one, by one or more routes
 //! ([`super::routes`]). A *probe* tries to connect by one route, and [`super::route_results`] judges the outcomes.
 //!
-//! A few agents check all paths, and the others wait as spares. A client agent takes the place of a server at once. While
-//! the agents agree, a spare also replaces the one that has served longest, so that in time every machine is tested.
+//! A few agents check all paths, and the others wait as spares. Servers have places of their own, so they keep no
+//! client agent out. While the agents agree, a spare replaces the client agent that has served longest, so that in time
+//! every machine is tested.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,9 +25,9 @@ use super::{
     routes::{PathRoute, PathRoutes},
 };
 
-/// Maximum number of checking agents with the same scope of services.
+/// Maximum number of checking client agents with the same scope of services, and of such servers.
 const AGENTS_PER_SCOPE_MAX: usize = 3;
-/// Maximum number of checking agents of all scopes together.
+/// The same for all scopes together.
 const AGENTS_MAX: usize = 12;
 
 /// An agent that has not asked for an assignment for this long is considered stopped. A round of probes that
@@ -104,6 +105,7 @@ impl PathTable {
         &mut self,
         agent: Checker<'_>,
         scope: &ServiceScope,
+        is_permitted: impl Fn(&ServicePath) -> bool,
         now: Duration,
     ) -> bool {
         self.has_agents(now);
@@ -113,9 +115,17 @@ impl PathTable {
             return true;
         }
 
-        let peers = self.agents.values().filter(|it| it.scope == *scope).count();
-        if peers >= AGENTS_PER_SCOPE_MAX || self.agents.len() >= AGENTS_MAX {
-            let Some(replaced) = self.replaced_by(agent, scope, now) else { return false };
+        let same_kind = || self.agents.values().filter(|it| it.is_server == agent.is_server);
+        let peers = same_kind().filter(|it| it.scope == *scope).count();
+        if peers >= AGENTS_PER_SCOPE_MAX || same_kind().count() >= AGENTS_MAX {
+            if peers == 0 {
+                host::metrics::count_overflow("path_check_agents");
+            }
+            if agent.is_server || now < self.next_rotation {
+                return false;
+            }
+            self.next_rotation = now + ROTATION_INTERVAL;
+            let Some(replaced) = self.replaceable(scope, is_permitted) else { return false };
             self.agents.remove(&replaced);
         }
         self.next_rotation = now + ROTATION_INTERVAL;
@@ -131,35 +141,23 @@ impl PathTable {
         true
     }
 
-    /// Returns the checking agent whose place a spare takes now, if any.
-    fn replaced_by(
-        &mut self,
-        spare: Checker<'_>,
+    /// Returns the client agent whose place a spare may take, if any. The spare must be permitted to check all of its paths.
+    fn replaceable(
+        &self,
         scope: &ServiceScope,
-        now: Duration,
+        is_permitted: impl Fn(&ServicePath) -> bool,
     ) -> Option<Text> {
-        let peers = || self.agents.iter().filter(|(_, it)| it.scope == *scope);
-        if peers().next().is_none() {
-            host::metrics::count_overflow("path_check_agents");
-        }
-        if spare.is_server {
-            return None;
-        }
-        if let Some((server, _)) = peers().find(|(_, it)| it.is_server) {
-            return Some(server.clone());
-        }
-        if now < self.next_rotation {
-            return None;
-        }
-
         // Agents that disagree stay. Otherwise the evidence would leave, or only the blocked machines would remain.
         let is_settled = self.paths.iter().all(|(path, routes)| {
             let checkers = checkers(&self.agents, path);
             routes.values().all(|route| route.results.is_settled(&checkers))
         });
-        let longest = peers().min_by_key(|(_, it)| it.admitted_at).map(|(node, _)| node.clone());
-        self.next_rotation = now + ROTATION_INTERVAL;
-        longest.filter(|_| is_settled)
+        let needed = self.paths.keys().filter(|path| scope.contains(&path.service));
+        let denied = BTreeSet::from_iter(needed.filter(|path| !is_permitted(path)).cloned());
+        let peers = self.agents.iter().filter(|(_, it)| {
+            is_settled && !it.is_server && it.scope == *scope && denied.is_subset(&it.denied)
+        });
+        peers.min_by_key(|(_, it)| it.admitted_at).map(|(node, _)| node.clone())
     }
 
     /// Notes which paths in the scope of an admitted agent its token does not permit, and returns one of
@@ -245,16 +243,24 @@ impl PathTable {
         }
         failures.sort_by_key(|(failure, _)| failure.agents.len());
 
-        match failures.into_iter().next() {
-            Some((failure, _)) if others.is_empty() || failure.agents.is_empty() => {
-                return PathVerdict::Failed(failure);
+        // A route that nobody can test contradicts nothing, unless its callers are the only known ones.
+        let is_used = |caller: &Option<Text>| {
+            caller.is_some() || routes.values().all(|it| it.caller.is_none())
+        };
+        let used_failure = failures.iter().find(|(_, caller)| is_used(caller));
+        if let Some((failure, caller)) = used_failure {
+            if failure.agents.is_empty()
+                || others.iter().all(|(it, _)| *it == PathVerdict::Unchecked)
+            {
+                return PathVerdict::Failed(failure.clone());
             }
-            Some((PathFailure { error, .. }, Some(caller))) => {
-                let error = format!("{error}, by the route of the caller {caller}").into();
+            if let Some(caller) = caller {
+                let error =
+                    format!("{}, by the route of the caller {caller}", failure.error).into();
                 return PathVerdict::Failed(PathFailure { error, agents: Vec::new() });
             }
-            Some((_, None)) | None => {}
         }
+        others.retain(|(_, caller)| is_used(caller));
 
         // Of the assumed routes, callers use the one that works.
         let is_open = |(verdict, _): &(PathVerdict, _)| *verdict == PathVerdict::Open;

@@ -89,9 +89,9 @@ impl FailoverRequests {
         let mut table = self.failover.signals.paths.lock();
         let host = view.rules().catalog().host(&node);
         let is_server = host.is_some_and(|host| host.instance(&CONSUL_SERVICE.into()).is_some());
-        let is_spare = !table.admit(Checker { node: &node, is_server }, scope, now);
-        let denied =
-            table.authorize(&node, |path| access.may_read_service(&path.dc, &path.service));
+        let is_permitted = |path: &ServicePath| access.may_read_service(&path.dc, &path.service);
+        let is_spare = !table.admit(Checker { node: &node, is_server }, scope, is_permitted, now);
+        let denied = table.authorize(&node, is_permitted);
         let mut assignment =
             PathAssignment { probes: Vec::new(), is_spare, denied_in: denied.map(|path| path.dc) };
         for (path, outcome) in results.iter().take(PROBES_MAX) {
@@ -156,7 +156,9 @@ impl FailoverRequests {
         keys.extend(
             services.iter().take(TARGETS_MAX).map(|service| (service.clone(), home.clone())),
         );
-        self.context.federation_answer(1, &self.observers(keys))
+        let mut targets = self.observers(keys);
+        targets.retain(|target| !target.observers.is_empty());
+        self.context.federation_answer(1, &targets)
     }
 
     /// Returns at most `TARGETS_MAX` targets with current errors in the local reports.

@@ -158,8 +158,12 @@ impl RouteResults {
         witnesses.iter().find(|witness| witness.node == node)?;
 
         let failures = self.failures_of(node);
-        let has_failed = matches!(self.verdict, PathVerdict::Failed(_));
-        let needed = if has_failed { FAILURES_MIN } else { LASTING_FAILURES };
+        let is_open = |it: &Checker<'_>| self.result_of(it.node) == Some(&AgentResult::Open);
+        let needed = if self.has_failed() && !witnesses.iter().any(is_open) {
+            FAILURES_MIN
+        } else {
+            LASTING_FAILURES
+        };
         let probed_at = |node: &Text| self.results.get(node).map(|(at, _)| *at);
         match probed_at(node) {
             None if witnesses.iter().any(|it| self.failures_of(it.node) > 0) => {
@@ -195,7 +199,8 @@ impl RouteResults {
     }
 
     pub(super) fn verdict(&self, checkers: &[Checker<'_>]) -> PathVerdict {
-        if self.preferred(checkers, 1).is_empty() {
+        let has_no_address = self.results.values().any(|(_, it)| *it == AgentResult::NoAddress);
+        if has_no_address || self.preferred(checkers, 1).is_empty() {
             PathVerdict::Unchecked
         } else {
             self.verdict.clone()
@@ -214,6 +219,9 @@ impl RouteResults {
     /// Returns whether all agents have a result, and agree.
     pub(super) fn is_settled(&self, checkers: &[Checker<'_>]) -> bool {
         let judges = self.preferred(checkers, 1);
+        if self.is_skipped() && judges.iter().any(|it| !it.is_server) {
+            return false;
+        }
         let failing = judges.iter().filter(|it| self.failures_of(it.node) > 0).count();
         judges.iter().all(|it| self.results.contains_key(it.node))
             && [0, judges.len()].contains(&failing)

@@ -96,6 +96,7 @@ impl MeshCallers {
 
         let intentions = query::intentions_to(entries, &path.service);
         let mut routes = PathRoutes::new();
+        let mut has_named_caller = false;
         for (caller, mode) in self.by_upstream.get(&fold(service)).into_iter().flatten() {
             let decision =
                 intention::decide(&intentions, caller, &path.service, self.default_intention);
@@ -103,20 +104,22 @@ impl MeshCallers {
             if decision.is_allowed || decision.intention.is_some_and(|it| it.action.is_none()) {
                 let mode = mode.or_else(|| mode_of_caller(view, caller, service)).or(configured);
                 routes.entry(route(mode)).or_insert_with(|| Some(caller.clone()));
+                has_named_caller |=
+                    decision.intention.is_some_and(|it| is_same_name(&it.source_name, caller));
             }
         }
-        if !routes.is_empty() {
+        if has_named_caller {
             return routes;
         }
 
-        // Without known callers, assume that they are set up like the service itself.
-        match first_proxy(view.home()) {
-            Some(own) => {
-                let own_mode = own.service().value.proxy.value("").and_then(GatewayMode::of);
-                [(route(configured.or(own_mode)), None)].into()
-            }
-            None => [(route(configured), None), (PathRoute::Instances, None)].into(),
+        // Anybody may have declared the other callers, so the service's own route is tested in any case.
+        let own_proxy = first_proxy(view.home()).map(|it| &it.service().value.proxy);
+        if own_proxy.is_none() && routes.is_empty() {
+            routes.insert(PathRoute::Instances, None);
         }
+        let own_mode = own_proxy.and_then(|proxy| GatewayMode::of(proxy.value("")?));
+        routes.entry(route(configured.or(own_mode))).or_default();
+        routes
     }
 }
 
@@ -204,6 +207,10 @@ mod tests {
         let mut federation = federation();
         assert_eq!(routes(&federation, DefaultPolicy::Allow), [DIRECT]);
         federation.register_proxy(1, &caller("web", "API", "remote"));
+        assert_eq!(routes(&federation, DefaultPolicy::Allow), [DIRECT, PathRoute::Mesh(Remote)]);
+        let sources = json!([{ "Name": "web", "Action": "allow" }]);
+        federation
+            .entry(&json!({ "Kind": "service-intentions", "Name": "api", "Sources": sources }));
         assert_eq!(routes(&federation, DefaultPolicy::Allow), [PathRoute::Mesh(Remote)]);
 
         federation.register_proxy(1, &caller("job", "api", ""));

@@ -179,15 +179,12 @@ impl SignalRecorder {
                 if position % BATCH_LEN == BATCH_LEN - 1 {
                     yield_now().await;
                 }
-                // Several services may lead to the same path. Its known callers count, if it has any.
+                // Several services may lead to the same path.
                 for (path, routes) in paths_of(view, &callers, service) {
                     let all = paths.entry(path).or_default();
                     for (route, caller) in routes {
                         let known: &mut Option<Text> = all.entry(route).or_default();
                         *known = known.take().or(caller);
-                    }
-                    if all.values().any(Option::is_some) {
-                        all.retain(|_, caller| caller.is_some());
                     }
                 }
             }
@@ -248,12 +245,15 @@ impl SignalRecorder {
         keys.extend(moves.keys().cloned());
         let mut notes = BTreeMap::new();
         let mut wanted = BTreeSet::new();
+        let mut service_counts = BTreeMap::new();
         for key in keys {
             let known = moves.get(&key).copied();
             let unchanged_for = known.map_or(Duration::ZERO, |known| {
                 memory.moves.entry(key.clone()).or_insert((known, Instant::now())).1.elapsed()
             });
-            let has_room = has_room(view, &moves, &key.1);
+            let has_room = has_room(&moves, &key.1, || {
+                *service_counts.entry(key.1.clone()).or_insert_with(|| view.service_count(&key.1))
+            });
             let (next, note) =
                 self.next_move(view, &key, known, unchanged_for, has_room, &mut wanted)?;
             // A new leader cannot know yet that reports have stopped.
@@ -283,6 +283,9 @@ impl SignalRecorder {
         has_room: bool,
         wanted: &mut BTreeSet<Text>,
     ) -> Result<(Option<ErrorMove>, Option<MoveNote>), RpcError> {
+        if !is_registered(view, key) {
+            return Ok((None, None));
+        }
         let subject = FailoverSubject::service(&key.0);
         let plan = plan_subject(view, &subject)?;
         let Some((plan, _)) = plan.filter(|(plan, _)| plan.policy.on_errors != ErrorResponse::Off)
@@ -383,10 +386,15 @@ impl SignalRecorder {
                     continue;
                 };
                 let mut remote = self.remote.lock();
-                // Keep entries that the answer lacks until they expire: a new leader in that datacenter has
-                // no reports yet.
-                let own = targets.into_iter().filter(|target| target.key.1 == dc);
-                remote.extend(own.map(|target| (target.key.clone(), (Instant::now(), target))));
+                // Keep the samples that the answer lacks until they expire: a new leader in that datacenter has
+                // none yet.
+                for target in targets.into_iter().filter(|target| target.key.1 == dc) {
+                    let had_samples =
+                        remote.get(&target.key).is_some_and(|(_, it)| it.has_samples());
+                    if target.has_samples() || !had_samples {
+                        remote.insert(target.key.clone(), (Instant::now(), target));
+                    }
+                }
             }
         }
     }
@@ -414,11 +422,15 @@ fn next_percent(known: Option<u8>, rate: f64) -> Option<u8> {
 }
 
 /// Returns whether another service may begin to move away from `dc`. At most [`MOVES_MAX`] targets move in
-/// all, and at most half of a datacenter's services, but always at least one.
-fn has_room(view: &FederationView, moves: &BTreeMap<LimitKey, ErrorMove>, dc: &Datacenter) -> bool {
+/// all, and at most half of a datacenter's services, but always at least one. Counting the services takes long.
+fn has_room(
+    moves: &BTreeMap<LimitKey, ErrorMove>,
+    dc: &Datacenter,
+    service_count: impl FnOnce() -> usize,
+) -> bool {
     let moved = || moves.iter().filter(|(_, it)| it.percent < 100);
     let from_there = moved().filter(|((_, source), _)| source == dc).count();
-    moved().count() < MOVES_MAX && from_there < (view.service_count(dc) / 2).max(1)
+    moved().count() < MOVES_MAX && (from_there == 0 || from_there < service_count() / 2)
 }
 
 /// Returns whether any policy reports errors or moves lookups because of them.

@@ -184,6 +184,16 @@ fn a_new_leader_ends_no_move_while_few_reports_keep_coming() {
 }
 
 #[test]
+fn the_successes_of_another_team_do_not_end_a_move_under_a_new_leader() {
+    let mut run = Loop::new(0);
+    run.run(5, DC1_FAILS);
+    run.table = ErrorTable::default();
+    run.callers = vec![Reporter::Token(9)];
+    run.run(100, &|_, _, _| 0.0);
+    assert_eq!(run.steps, STEPS);
+}
+
+#[test]
 fn errors_that_have_just_ended_are_no_reason_for_a_note() {
     let mut run = Loop::new(0);
     run.policy.on_errors = ErrorResponse::Report;

@@ -13,7 +13,7 @@ fn observer(name: &str, percent: u64, samples: usize) -> Observer {
         reporter: Reporter::Token(topology::hash::short_hash(name.as_bytes())),
         is_current: true,
         samples: vec![sample; samples],
-        first_requests: (samples == 0).then_some(ErrorSample {
+        open_sample: (samples == 0).then_some(ErrorSample {
             requests: 10,
             errors: percent / 10,
             ..sample
@@ -82,6 +82,13 @@ fn missing_or_few_reports_are_no_success() {
     let few = evidence(vec![observer("api", 100, 0), observer("job", 0, 3)], None);
     assert_eq!(few.errors_beyond(&healthy), Some(ReceiverErrors::Claimed(1.0)));
     assert_eq!(few.outlook(Observer::has_recovered), Outlook::Undecided);
+
+    let quiet =
+        Observer { open_sample: observer("api", 100, 0).open_sample, ..observer("api", 0, 3) };
+    assert_eq!(
+        evidence(vec![quiet], None).errors_beyond(&healthy),
+        Some(ReceiverErrors::Claimed(1.0))
+    );
 }
 
 #[test]

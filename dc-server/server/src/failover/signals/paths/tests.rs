@@ -17,6 +17,8 @@ struct Checks {
     servers: usize,
     /// The last assignment of each agent.
     assigned: Vec<Vec<(ServicePath, PathRoute)>>,
+    /// Only the tokens of the first agents let them replace others.
+    permitted: usize,
     addresses: u64,
     probes: usize,
 }
@@ -47,7 +49,15 @@ impl Checks {
             (0..paths).map(|it| (path(it), [(PathRoute::Instances, None)].into())).collect(),
         );
         let assigned = vec![Vec::new(); agents];
-        Self { table, now: Duration::ZERO, servers: 0, assigned, addresses: 1, probes: 0 }
+        Self {
+            table,
+            now: Duration::ZERO,
+            servers: 0,
+            permitted: agents,
+            assigned,
+            addresses: 1,
+            probes: 0,
+        }
     }
 
     fn run(&mut self, rounds: usize, outcome: impl Fn(usize) -> PathOutcome) -> PathVerdict {
@@ -65,7 +75,12 @@ impl Checks {
             self.now += ROUND / agents as u32;
             let node = Text::from(format!("n{agent}"));
             let checker = Checker { node: &node, is_server: agent < self.servers };
-            if !self.table.admit(checker, &ServiceScope::default(), self.now) {
+            if !self.table.admit(
+                checker,
+                &ServiceScope::default(),
+                |_| agent < self.permitted,
+                self.now,
+            ) {
                 continue;
             }
             for (path, route) in std::mem::take(&mut self.assigned[agent]) {
@@ -120,6 +135,17 @@ fn a_blocked_spare_is_found_in_time_and_moves_nothing() {
     for _ in 0..300 {
         assert!(!failure(checks.run(1, |agent| fails_if(agent >= 4))).is_confirmed());
     }
+}
+
+#[test]
+fn a_spare_that_cannot_check_a_path_displaces_no_failure() {
+    let mut checks = Checks { permitted: 3, ..Checks::new(1, 6) };
+    checks.run(200, |_| fails_if(true));
+    assert!(checks.table.agents.keys().map(|node| &**node).eq(["n0", "n1", "n2"]));
+
+    let mut checks = Checks::new(1, 6);
+    let outcome = |agent| if agent < 3 { fails_if(true) } else { PathOutcome::Skipped };
+    assert!(failure(checks.run(500, outcome)).is_confirmed());
 }
 
 #[test]

@@ -70,10 +70,6 @@ impl KvTable {
         self.reaped
     }
 
-    pub fn tombstone_count(&self) -> usize {
-        self.tombstones.len()
-    }
-
     pub fn len(&self) -> usize {
         self.entries.len()
     }

@@ -2,19 +2,13 @@
 //!
 //! The state contains indexes, but no times. The leader records the index of the table regularly,
 //! and removes the tombstones up to that index after [`TOMBSTONE_TTL`]. A new leader starts over,
-//! so a tombstone is kept for at least [`TOMBSTONE_TTL`]. Above [`TOMBSTONES_MAX`], it is only kept for
-//! [`TOMBSTONE_TTL_MIN`], so that short-lived keys do not fill the memory and the snapshots.
+//! so a tombstone is kept for at least [`TOMBSTONE_TTL`]. That holds however many there are: a watcher of a
+//! prefix that was disconnected only notices a deletion by its tombstone.
 
 use std::{collections::VecDeque, time::Duration};
 
-/// How long a tombstone is usually kept, as in Consul.
+/// Minimum time that a tombstone is kept, as in Consul.
 pub const TOMBSTONE_TTL: Duration = Duration::from_secs(15 * 60);
-
-/// Minimum time that a tombstone is kept. A watcher or a mirror that is between two requests still has to see the deletion.
-pub const TOMBSTONE_TTL_MIN: Duration = Duration::from_secs(60);
-
-/// The number of tombstones above which they expire early. They take about 2 MiB.
-pub const TOMBSTONES_MAX: usize = 8192;
 
 /// How often the index is recorded, as in Consul.
 pub const GRANULARITY: Duration = Duration::from_secs(30);
@@ -24,26 +18,31 @@ pub const GRANULARITY: Duration = Duration::from_secs(30);
 pub struct TombstoneReaper {
     history: VecDeque<(Duration, u64)>,
     last_index: u64,
+    /// The index up to which tombstones have expired, until they are removed.
+    expired: Option<u64>,
 }
 
 impl TombstoneReaper {
     /// Records the index of the table, and returns the index up to which tombstones have expired.
     /// Has to be called about every [`GRANULARITY`]. Then there are at most
-    /// `TOMBSTONE_TTL / GRANULARITY` records. `tombstones` is their present number.
-    pub fn tick(&mut self, now: Duration, index: u64, tombstones: usize) -> Option<u64> {
-        let ttl = if tombstones > TOMBSTONES_MAX { TOMBSTONE_TTL_MIN } else { TOMBSTONE_TTL };
-        let mut expired = None;
+    /// `TOMBSTONE_TTL / GRANULARITY` records. Returns an expired index again until [`Self::mark_reaped`].
+    pub fn tick(&mut self, now: Duration, index: u64) -> Option<u64> {
         while let Some((recorded, upto)) = self.history.front().copied()
-            && now.saturating_sub(recorded) >= ttl
+            && now.saturating_sub(recorded) >= TOMBSTONE_TTL
         {
-            expired = Some(upto);
+            self.expired = Some(upto);
             self.history.pop_front();
         }
         if index != self.last_index {
             self.last_index = index;
             self.history.push_back((now, index));
         }
-        expired
+        self.expired
+    }
+
+    /// Records that the expired tombstones were removed.
+    pub fn mark_reaped(&mut self) {
+        self.expired = None;
     }
 }
 
@@ -54,22 +53,22 @@ mod tests {
     #[test]
     fn an_index_is_due_once_after_the_ttl() {
         let mut reaper = TombstoneReaper::default();
-        assert_eq!(reaper.tick(Duration::ZERO, 7, 1), None);
-        assert_eq!(reaper.tick(GRANULARITY, 7, 1), None);
-        assert_eq!(reaper.tick(GRANULARITY * 2, 9, 1), None);
-        assert_eq!(reaper.tick(TOMBSTONE_TTL, 9, 1), Some(7));
-        assert_eq!(reaper.tick(TOMBSTONE_TTL + GRANULARITY, 9, 1), None);
-        assert_eq!(reaper.tick(TOMBSTONE_TTL + GRANULARITY * 2, 9, 1), Some(9));
-        assert_eq!(reaper.tick(TOMBSTONE_TTL * 3, 9, 1), None);
+        assert_eq!(reaper.tick(Duration::ZERO, 7), None);
+        assert_eq!(reaper.tick(GRANULARITY, 7), None);
+        assert_eq!(reaper.tick(GRANULARITY * 2, 9), None);
+        assert_eq!(reaper.tick(TOMBSTONE_TTL, 9), Some(7));
+        reaper.mark_reaped();
+        assert_eq!(reaper.tick(TOMBSTONE_TTL + GRANULARITY, 9), None);
+        assert_eq!(reaper.tick(TOMBSTONE_TTL + GRANULARITY * 2, 9), Some(9));
+        reaper.mark_reaped();
+        assert_eq!(reaper.tick(TOMBSTONE_TTL * 3, 9), None);
     }
 
     #[test]
-    fn too_many_tombstones_expire_early_except_for_the_latest() {
+    fn an_index_stays_due_after_a_failed_removal() {
         let mut reaper = TombstoneReaper::default();
-        let many = 2 * TOMBSTONES_MAX;
-        assert_eq!(reaper.tick(Duration::ZERO, 7, many), None);
-        assert_eq!(reaper.tick(GRANULARITY, 8, many), None);
-        assert_eq!(reaper.tick(TOMBSTONE_TTL_MIN, 9, many), Some(7));
-        assert_eq!(reaper.tick(TOMBSTONE_TTL_MIN * 2, 9, TOMBSTONES_MAX), None);
+        assert_eq!(reaper.tick(Duration::ZERO, 7), None);
+        assert_eq!(reaper.tick(TOMBSTONE_TTL, 7), Some(7));
+        assert_eq!(reaper.tick(TOMBSTONE_TTL + GRANULARITY, 7), Some(7));
     }
 }

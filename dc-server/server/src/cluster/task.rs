@@ -20,7 +20,7 @@ use raft::{Raft, RaftError};
 use state::{
     ApplyResult, LogCommand, WriteOp,
     requests::REQUESTS_MAX,
-    tombstone_reaper::{GRANULARITY, TOMBSTONES_MAX, TombstoneReaper},
+    tombstone_reaper::{GRANULARITY, TombstoneReaper},
 };
 use tokio::time::{Instant, timeout};
 use topology::{Datacenter, MemberStatus, NodeName, PoolMember};
@@ -289,14 +289,12 @@ impl LeaderTasks {
                 count_overflow("request_ids");
             }
             let index = self.raft.state().kv().index();
-            let tombstones = self.raft.state().kv().tombstone_count();
-            if let Some(upto) = self.reaper.tick(self.start.elapsed(), index, tombstones) {
-                if tombstones > TOMBSTONES_MAX {
-                    count_overflow("tombstones");
-                }
+            if let Some(upto) = self.reaper.tick(self.start.elapsed(), index) {
                 let command = LogCommand::new(None, &WriteOp::ReapTombstones { upto });
                 let reap = async { self.raft.write(command).await.map(|_applied| ()) };
-                let _retry_later = attempt("reaping tombstones", reap).await;
+                if attempt("reaping tombstones", reap).await.is_ok() {
+                    self.reaper.mark_reaped();
+                }
             }
         }
     }

@@ -564,7 +564,7 @@ COMPARISONS = (
     Comparison(
         name="endurance",
         description="whether memory, disk, descriptors and metrics level off during a million operations",
-        minutes=15,
+        minutes=35,
         programs=[],
         steps=[Step("endurance.py", [])],
         tables=[PrintedTable("endurance", "process")],

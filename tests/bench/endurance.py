@@ -129,7 +129,9 @@ class Worker:
         self.call(self.client, "GET", f"/v1/health/service/s-{name}?cached")
         self.call(self.client, "GET", f"/v1/catalog/service/s-{name}?dc=dc2&stale")
         self.call(self.client, "GET", f"/v1/catalog/node/n-{name}?dc={dc}")
-        self.call(self.remote_client, "GET", f"/v1/health/service/s-{name}?passing")
+        # With three lookups in each round, the cache of this agent reaches its limit in the first half, too.
+        for path in (f"health/service/s-{name}?passing", f"health/service/s-{name}", f"catalog/service/s-{name}"):
+            self.call(self.remote_client, "GET", f"/v1/{path}")
         # A remote name only counts as a dependency from its third request.
         for _ in range(3):
             self.call(self.remote_client, "GET", f"/v1/kv/endurance/{name}/value?dc={dc}")
@@ -160,7 +162,8 @@ class Worker:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--operations", type=int, default=OPERATIONS, help="Send this many requests and DNS queries")
-    parser.add_argument("--rate", type=float, default=1500, help="Send at most this many operations per second")
+    # At this rate, the first half of a million operations outlasts the 15 minutes of a tombstone.
+    parser.add_argument("--rate", type=float, default=500, help="Send at most this many operations per second")
     options = parser.parse_args()
 
     with tempfile.TemporaryDirectory(prefix="endurance-") as root:

@@ -197,7 +197,7 @@ async fn wait(
         let has_changed = match operation {
             // A lower index is possible: the primary datacenter may have been rebuilt.
             Operation::Read(RecordRead::ConfigRead { replicate: true, .. })
-            | Operation::Read(RecordRead::AclReplicate)
+            | Operation::Read(RecordRead::AclReplicate { .. })
             | Operation::Read(RecordRead::MeshRead(MeshRead::TrustBundle)) => index != above,
             _ => index > above,
         };

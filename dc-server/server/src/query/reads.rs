@@ -63,7 +63,7 @@ fn record_topics(state: &ReplicatedState, read: &RecordRead) -> Vec<WatchTopic> 
             (Some(kind), None) => WatchTopic::ConfigKind(kind.clone()),
             (None, _) => WatchTopic::ConfigEntries,
         }],
-        RecordRead::AclReplicate => vec![WatchTopic::Acl],
+        RecordRead::AclReplicate { .. } => vec![WatchTopic::Acl],
         RecordRead::CoordinateRead(CoordinateRead { node }) => match node.as_ref().map(fold) {
             Some(node) => {
                 vec![
@@ -97,7 +97,7 @@ pub(super) fn resources(operation: &Operation) -> &'static [Resource] {
         RecordRead::MeshRead(_) => &[Resource::Intention],
         RecordRead::QueryExplain { .. }
         | RecordRead::CoordinateRead(_)
-        | RecordRead::AclReplicate => &CATALOG,
+        | RecordRead::AclReplicate { .. } => &CATALOG,
     }
 }
 
@@ -130,7 +130,7 @@ fn is_large_read(state: &ReplicatedState, read: &RecordRead, sees_all: bool) -> 
         RecordRead::MeshRead(read) => {
             size::is_large_len(mesh::source_len(state.config_entries(), read))
         }
-        RecordRead::AclReplicate => size::is_large_len(state.acl().global().size()),
+        RecordRead::AclReplicate { .. } => size::is_large_len(state.acl().global().size()),
         RecordRead::QueryRead { id: None } => {
             size::are_large(state.queries().all().map(|it| it.definition.body().len()))
         }
@@ -218,7 +218,7 @@ fn record_head(state: &ReplicatedState, read: &RecordRead, authorizer: &Authoriz
             }
         }
         RecordRead::SessionRead(_) => (state.sessions().index(), true),
-        RecordRead::AclReplicate => {
+        RecordRead::AclReplicate { .. } => {
             (state.clock().created_ms().saturating_add(state.acl().global().index()), true)
         }
         RecordRead::CoordinateRead(CoordinateRead { node }) => {
@@ -250,7 +250,9 @@ pub(super) fn body(
             let name = name.as_deref();
             stored_records::config_entries(state.config_entries(), kind, name, visibility)?
         }
-        RecordRead::AclReplicate => Some(state.acl().global().encode()),
+        RecordRead::AclReplicate { known_deletions } => {
+            Some(state.acl().global().encode_without(*known_deletions))
+        }
         RecordRead::CoordinateRead(CoordinateRead { node }) => {
             stored_records::coordinates(state, node.as_ref(), visibility)
         }

@@ -1,11 +1,14 @@
 //! Records as rows, for snapshots and for replication from the primary datacenter.
+//!
+//! Thousands of deletions can be much larger than the records. So the primary replaces the deletions that the
+//! receiver already knows with their digest. The receiver inserts its own, and needs the whole table if they differ.
 
 use std::{collections::BTreeMap, ops::Bound};
 
 use api::catalog::Text;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use topology::msgpack;
+use topology::{hash::hash, msgpack};
 
 use super::{Record, RecordDefinition, RecordKey, RecordTable, changes::ChangeTime};
 use crate::range_after;
@@ -66,6 +69,24 @@ struct TableContents {
     #[serde(rename = "entries")]
     records: Vec<StoredRecord>,
     indexes: TableIndexes,
+    /// Only set if the receiver has asked for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    omitted: Option<OmittedDeletions>,
+}
+
+/// Stands for all deletions with `after < time < before`. Both limits are exclusive, because a table may know
+/// only some of the deletions of one millisecond.
+#[derive(Serialize, Deserialize)]
+struct OmittedDeletions {
+    after: ChangeTime,
+    before: ChangeTime,
+    digest: u64,
+}
+
+impl OmittedDeletions {
+    fn contains(&self, time: ChangeTime) -> bool {
+        self.after < time && time < self.before
+    }
 }
 
 /// Earlier versions remembered no deletions.
@@ -148,8 +169,30 @@ impl<D: RecordDefinition> RecordTable<D> {
 
     /// Encodes the table for another datacenter.
     pub fn encode(&self) -> Bytes {
+        self.encode_without(None)
+    }
+
+    /// Returns the times of the earliest and the latest deletion in milliseconds; `None` if there is none.
+    pub fn deletion_period(&self) -> Option<(u64, u64)> {
+        let times = || self.deletions.values().map(|time| time.ms());
+        times().min().zip(times().max())
+    }
+
+    /// Encodes the table without the deletions within the [`Self::deletion_period`] of the receiver.
+    pub fn encode_without(&self, known_period: Option<(u64, u64)>) -> Bytes {
+        let mut indexes = self.indexes();
+        let omitted = known_period.map(|(first_ms, last_ms)| {
+            // The receiver still has deletions that this table has forgotten.
+            let after = ChangeTime::at(first_ms).max(self.forgotten.unwrap_or_default());
+            let period = OmittedDeletions { after, before: ChangeTime::at(last_ms), digest: 0 };
+            OmittedDeletions { digest: self.digest_of(&period), ..period }
+        });
+        if let Some(omitted) = &omitted {
+            indexes.deletions.retain(|(_, _, time)| !omitted.contains(*time));
+        }
+
         let records = self.all().map(|record| StoredRecord::of(&**record)).collect();
-        let encoded = msgpack::encode(&TableContents { records, indexes: self.indexes() });
+        let encoded = msgpack::encode(&TableContents { records, indexes, omitted });
         assert!(encoded.is_ok(), "maps of text and numbers can always be encoded: {encoded:?}");
         encoded.unwrap_or_default().into()
     }
@@ -161,12 +204,44 @@ impl<D: RecordDefinition> RecordTable<D> {
         Self { index, forgotten: Some(ChangeTime::MAX), ..table }
     }
 
+    /// Decodes the result of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, msgpack::DecodeError> {
-        let TableContents { records, indexes } = msgpack::decode(bytes)?;
+        let TableContents { records, indexes, .. } = msgpack::decode(bytes)?;
+        Ok(Self::from_rows(records, indexes))
+    }
+
+    /// Decodes the result of [`Self::encode_without`], and takes the omitted deletions from `local`. Returns
+    /// `None` if `local` has other deletions in that period.
+    pub fn decode_with<L: RecordDefinition>(
+        bytes: &[u8],
+        local: &RecordTable<L>,
+    ) -> Result<Option<Self>, msgpack::DecodeError> {
+        let TableContents { records, indexes, omitted } = msgpack::decode(bytes)?;
+        let mut table = Self::from_rows(records, indexes);
+        let Some(omitted) = omitted else { return Ok(Some(table)) };
+        if local.digest_of(&omitted) != omitted.digest {
+            return Ok(None);
+        }
+        for (key, time) in local.deletions().filter(|(_, time)| omitted.contains(**time)) {
+            table.deletions.insert(key.clone(), *time);
+        }
+        Ok(Some(table))
+    }
+
+    fn from_rows(records: Vec<StoredRecord>, indexes: TableIndexes) -> Self {
         let mut table = Self::default();
         records.into_iter().for_each(|row| table.restore(row));
         table.restore_indexes(indexes);
-        Ok(table)
+        table
+    }
+
+    /// Returns the digest of this table's deletions in a period.
+    fn digest_of(&self, period: &OmittedDeletions) -> u64 {
+        let deletions = self.deletions().filter(|(_, time)| period.contains(**time));
+        hash(deletions.flat_map(|(key, time)| {
+            let names = key.kind.bytes().chain([0]).chain(key.name.bytes()).chain([0]);
+            names.chain(time.ms().to_le_bytes())
+        }))
     }
 
     pub fn restore(&mut self, row: StoredRecord) {

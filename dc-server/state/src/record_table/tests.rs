@@ -242,6 +242,41 @@ fn the_replicated_table_stops_growing_with_its_deletions() {
     assert_eq!(lens[0], lens[1]);
 }
 
+/// Returns a table with one deletion for each of these times.
+fn with_deletions(times: impl Iterator<Item = u64>) -> ConfigEntryTable {
+    let mut changes = RecordChanges::default();
+    for time in times {
+        changes.delete("service-resolver".into(), format!("s{time}").into(), ChangeTime::at(time));
+    }
+    let mut table = ConfigEntryTable::default();
+    table.replicate(1, &changes, &mut Vec::new());
+    table
+}
+
+#[test]
+fn known_deletions_are_not_transferred_again() {
+    let end = 1_000 + DELETIONS_MAX as u64;
+    let local = with_deletions(1_000..end);
+    // The primary has three further deletions, and has forgotten the first three.
+    let mut primary = with_deletions(1_000..end + 3);
+    set(&mut primary, 2, &definition("service-resolver", "web", 0));
+
+    let bytes = primary.encode_without(local.deletion_period());
+    assert!(bytes.len() < 1024, "{}", bytes.len());
+    let whole = ConfigEntryTable::decode(&primary.encode()).unwrap();
+    assert_eq!(ConfigEntryTable::decode_with(&bytes, &local).unwrap(), Some(whole));
+}
+
+#[test]
+fn a_difference_among_the_omitted_deletions_is_noticed() {
+    let complete = with_deletions(10..20);
+    let with_gap = with_deletions((10..20).filter(|time| *time != 15));
+    for (primary, local) in [(&complete, &with_gap), (&with_gap, &complete)] {
+        let bytes = primary.encode_without(local.deletion_period());
+        assert_eq!(ConfigEntryTable::decode_with(&bytes, local).unwrap(), None);
+    }
+}
+
 #[test]
 fn an_entry_beyond_the_capacity_is_refused_unless_it_replaces_one() {
     let mut table = ConfigEntryTable::default();

@@ -63,7 +63,10 @@ impl Snapshots {
         let is_empty = |answer: &Answer| {
             RecordTable::<RecordText>::decode(&answer.body).is_ok_and(|table| table.is_empty())
         };
-        for read in [Operation::CONFIG_REPLICATE, Operation::Read(RecordRead::AclReplicate)] {
+        for read in [
+            Operation::CONFIG_REPLICATE,
+            Operation::Read(RecordRead::AclReplicate { known_deletions: None }),
+        ] {
             let request = |dc: &Datacenter| RpcRequest {
                 dc: Some(dc.clone()),
                 ..context.internal_request(read.clone())

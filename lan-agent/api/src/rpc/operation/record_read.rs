@@ -98,7 +98,12 @@ operations! {
         };
 
     /// Returns all global records and the deleted ones. Used only by servers that replicate them.
-    57 AclReplicate =>
+    57 AclReplicate {
+        /// The caller knows the deletions between these two times, in milliseconds since 1970, so the
+        /// answer may omit them. Earlier versions ignore this and send all deletions.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        known_deletions: Option<(u64, u64)>,
+    } =>
         effect: Read, place: Leader, priority: Internal, needs: Server;
 
     /// Reads the certificate authority of the service mesh, or intentions, as JSON.

@@ -107,7 +107,7 @@ fn acl_operations() -> Vec<Operation> {
         Operation::AclLogout,
         Operation::AclAgentToken { node: "n1".into() },
         Operation::AclResolve,
-        Operation::Read(RecordRead::AclReplicate),
+        Operation::Read(RecordRead::AclReplicate { known_deletions: None }),
         Operation::Write(RecordWrite::AclRecover { from, changes, for_logins: false }),
         Operation::AclReplicationStatus,
     ]

@@ -197,8 +197,22 @@ impl<'a> PrimaryFollower<'a> {
 
     /// Fetches the table when it has changed, and compares it with the one of this datacenter.
     async fn fetch(&mut self) -> Result<Response, ReplicationError> {
-        let blocking = Blocking { index: self.index, wait: WAIT_TIME };
-        let request = self.request(self.table.read(), Some(blocking).filter(|it| it.index > 0));
+        if self.index > 0 {
+            let operation = self.table.read_update(&self.context.server.raft.view().load());
+            let blocking = Blocking { index: self.index, wait: WAIT_TIME };
+            let request = self.request(operation, Some(blocking));
+            match self.fetch_with(request).await {
+                Err(ReplicationError::InvalidResponse(error)) => {
+                    debug!(%error, "requesting the whole table");
+                }
+                result => return result,
+            }
+        }
+        let request = self.request(self.table.read(), None);
+        self.fetch_with(request).await
+    }
+
+    async fn fetch_with(&mut self, request: RpcRequest) -> Result<Response, ReplicationError> {
         let ReplicationContext { server, primary, .. } = self.context;
         let raft = &server.raft;
         let Answer { meta, body, .. } =

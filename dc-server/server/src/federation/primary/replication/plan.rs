@@ -248,6 +248,15 @@ pub(super) fn parse(body: &Bytes) -> Result<PrimaryTable, InvalidResponse> {
     PrimaryTable::decode(body).map_err(InvalidResponse::new)
 }
 
+/// Parses a table that may omit the deletions that `local` has.
+pub(super) fn parse_with<D: RecordDefinition>(
+    local: &RecordTable<D>,
+    body: &Bytes,
+) -> Result<PrimaryTable, InvalidResponse> {
+    let table = PrimaryTable::decode_with(body, local).map_err(InvalidResponse::new)?;
+    table.ok_or_else(|| InvalidResponse::new("the omitted deletions differ from the local ones"))
+}
+
 /// Parses the configuration entries of the primary datacenter. `index` is the index of the response.
 pub(super) fn parse_config_entries(
     local: &ConfigEntryTable,

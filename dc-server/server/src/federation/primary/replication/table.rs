@@ -74,7 +74,20 @@ impl ReplicatedTable {
     pub(super) fn read(self) -> Operation {
         match self {
             ReplicatedTable::ConfigEntries => Operation::CONFIG_REPLICATE,
-            ReplicatedTable::Acl => Operation::Read(RecordRead::AclReplicate),
+            ReplicatedTable::Acl => {
+                Operation::Read(RecordRead::AclReplicate { known_deletions: None })
+            }
+        }
+    }
+
+    /// Like [`Self::read`], but the response may omit the deletions of tokens, policies and roles that `state` has.
+    pub(super) fn read_update(self, state: &ReplicatedState) -> Operation {
+        match self {
+            ReplicatedTable::ConfigEntries => self.read(),
+            ReplicatedTable::Acl => {
+                let known_deletions = state.acl().global().deletion_period();
+                Operation::Read(RecordRead::AclReplicate { known_deletions })
+            }
         }
     }
 
@@ -117,7 +130,7 @@ impl ReplicatedTable {
                 Ok(Comparison { plan, acl_indexes: None })
             }
             ReplicatedTable::Acl => {
-                let primary = plan::parse(body)?;
+                let primary = plan::parse_with(state.acl().global(), body)?;
                 let plan = plan(state.acl().global(), origin, &primary);
                 let indexes = acl_record::GLOBAL_KINDS.map(|kind| primary.index_of_kind(kind));
                 Ok(Comparison { plan, acl_indexes: Some(indexes) })

@@ -1,10 +1,12 @@
 //! Limits the connections of a listener, without letting silent ones lock out others.
 //!
 //! A connection is unconfirmed until its client has made a request. If all slots are taken, a new connection displaces
-//! the oldest unconfirmed one. It is only rejected if there is none.
+//! the oldest unconfirmed one. It is only rejected if there is none. A connection whose first request arrives at that
+//! moment stays, and the next one is displaced instead.
 
 use std::{
     collections::VecDeque,
+    future::pending,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -37,6 +39,8 @@ pub struct Confirmation(Option<Arc<SlotState>>);
 struct SlotState {
     is_confirmed: AtomicBool,
     displaced: Notify,
+    /// Tells the new connection that this one was confirmed before it could be closed.
+    stays: Notify,
 }
 
 impl ConnectionSlots {
@@ -49,10 +53,7 @@ impl ConnectionSlots {
     pub async fn take(&self) -> Option<ConnectionSlot> {
         let permit = match self.permits.clone().try_acquire_owned() {
             Ok(permit) => permit,
-            Err(_) => {
-                self.displace_oldest()?;
-                self.permits.clone().acquire_owned().await.ok()?
-            }
+            Err(_) => self.displace_oldest().await?,
         };
         let state = Arc::new(SlotState::default());
         let mut unconfirmed = self.unconfirmed.lock();
@@ -63,13 +64,35 @@ impl ConnectionSlots {
         Some(ConnectionSlot { state, _permit: permit })
     }
 
-    fn displace_oldest(&self) -> Option<()> {
+    async fn displace_oldest(&self) -> Option<OwnedSemaphorePermit> {
+        loop {
+            let oldest = self.pop_oldest()?;
+            oldest.displaced.notify_one();
+            tokio::select! {
+                biased;
+                permit = self.permits.clone().acquire_owned() => {
+                    count_overflow("connections");
+                    return permit.ok();
+                }
+                () = oldest.stays.notified() => {}
+            }
+        }
+    }
+
+    fn pop_oldest(&self) -> Option<Arc<SlotState>> {
         let mut unconfirmed = self.unconfirmed.lock();
-        let oldest =
-            std::iter::from_fn(|| unconfirmed.pop_front()).find_map(|it| still_unconfirmed(&it))?;
-        oldest.displaced.notify_one();
-        count_overflow("connections");
-        Some(())
+        std::iter::from_fn(|| unconfirmed.pop_front()).find_map(|it| still_unconfirmed(&it))
+    }
+}
+
+impl SlotState {
+    /// Waits until the connection has to be closed.
+    async fn wait_for_displacement(&self) {
+        self.displaced.notified().await;
+        if self.is_confirmed.load(Relaxed) {
+            self.stays.notify_one();
+            pending::<()>().await;
+        }
     }
 }
 
@@ -87,7 +110,7 @@ impl ConnectionSlot {
         tokio::select! {
             biased;
             ended = connection => Some(ended),
-            () = self.state.displaced.notified() => None,
+            () = self.state.wait_for_displacement() => None,
         }
     }
 }
@@ -109,8 +132,6 @@ impl Confirmation {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
-
     use tokio::task::JoinHandle;
 
     use super::*;
@@ -142,5 +163,21 @@ mod tests {
             slots.take().await.unwrap();
         }
         assert!(slots.unconfirmed.lock().len() <= 3);
+    }
+
+    #[tokio::test]
+    async fn a_connection_whose_request_has_just_arrived_stays() {
+        let slots = ConnectionSlots::new(2);
+        let slot = slots.take().await.unwrap();
+        let confirmation = slot.confirmation();
+        // The task first runs when the third connection has selected it for displacement.
+        let first = tokio::spawn(slot.run(async move {
+            confirmation.confirm();
+            pending::<()>().await;
+        }));
+        let second = open(&slots).await.unwrap();
+        let _third = open(&slots).await.unwrap();
+        assert!(!first.is_finished());
+        assert_eq!(second.1.await.unwrap(), None);
     }
 }

@@ -1,6 +1,13 @@
-//! Counts full tables and queues in the crates that cannot depend on `host`, which declares the metric.
+//! Counts full tables and queues, so that none of them drops entries unnoticed.
 
-/// Counts that a full table or queue has dropped or displaced an entry.
+crate::series! {
+    struct TableMetrics {
+        /// Times that a full table or queue dropped or displaced entries, by table.
+        overflows: Counter by table = "causeway.table.overflows",
+    }
+}
+
+/// Counts that a full table or queue has dropped or displaced entries.
 pub fn count_overflow(table: &'static str) {
-    metrics::counter!("causeway.table.overflows", "table" => table).increment(1);
+    TableMetrics::resolve().overflows.with([table]).increment(1);
 }

@@ -20,24 +20,13 @@ use std::{
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use parking_lot::Mutex;
+pub use topology::overflow::count_overflow;
 use topology::series::REMOVAL_TARGET;
 
 use histogram::HistogramSeries;
 
 /// Maximum number of series of one metric. A safeguard against labels with unbounded values.
 const SERIES_MAX: usize = 10_000;
-
-topology::series! {
-    struct TableMetrics {
-        /// Times that a full table or queue dropped or displaced entries, by table.
-        overflows: Counter by table = "causeway.table.overflows",
-    }
-}
-
-/// Counts that a full table or queue has dropped or displaced entries.
-pub fn count_overflow(table: &'static str) {
-    TableMetrics::resolve().overflows.with([table]).increment(1);
-}
 
 #[derive(Clone, Default)]
 pub struct MetricsRegistry {

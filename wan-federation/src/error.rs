@@ -55,6 +55,10 @@ pub enum ForwardError {
 }
 
 impl ForwardError {
+    /// All results of [`Self::kind`].
+    pub(crate) const KINDS: [&'static str; 7] =
+        ["unknown", "lost", "unreachable", "busy", "deadline", "refused", "envelope"];
+
     /// Returns whether the request may have been executed.
     pub fn effect(&self) -> CallEffect {
         match self {

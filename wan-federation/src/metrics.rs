@@ -105,12 +105,23 @@ impl FederationMetrics {
         self.members_failed.set(census.failed as f64);
     }
 
-    /// Resets the metrics of datacenters that are no longer known.
+    /// Ends the series of datacenters that are no longer known. The gauges become 0 first, because statsd
+    /// keeps their last value.
     pub(crate) fn clear_removed(&self, before: &RoutingTable, now: &RoutingTable) {
         for dc in before.remotes.keys().filter(|dc| !now.remotes.contains_key(*dc)) {
             self.set_health(dc, &[]);
-            self.in_progress.with([dc.as_str()]).set(0.0);
-            self.breaker_open.with([dc.as_str()]).set(0.0);
+            for health in health_labels() {
+                self.health.remove([dc.as_str(), health]);
+            }
+            for gauge in [&self.in_progress, &self.breaker_open] {
+                gauge.with([dc.as_str()]).set(0.0);
+                gauge.remove([dc.as_str()]);
+            }
+
+            self.hedges.remove([dc.as_str()]);
+            for outcome in ["detour", "answered"].into_iter().chain(ForwardError::KINDS) {
+                self.forwarded.remove([dc.as_str(), outcome]);
+            }
         }
     }
 
@@ -138,13 +149,16 @@ impl FederationMetrics {
     }
 
     fn set_health(&self, dc: &Datacenter, current: &[&str]) {
-        for health in
-            DatacenterHealth::ALL.map(DatacenterHealth::as_str).into_iter().chain([REJECTING])
-        {
+        for health in health_labels() {
             let value = f64::from(u8::from(current.contains(&health)));
             self.health.with([dc.as_str(), health]).set(value);
         }
     }
+}
+
+/// Returns all values of the label `health`.
+fn health_labels() -> impl Iterator<Item = &'static str> {
+    DatacenterHealth::ALL.map(DatacenterHealth::as_str).into_iter().chain([REJECTING])
 }
 
 /// Returns the values of the label `health` that are 1. Alert rules that were written for version 0.3 do not know `slow`,

@@ -131,7 +131,13 @@ impl DrainCoordinator {
             tick.tick().await;
             let view = self.requests.failover.view();
             for drain in view.rules().drains().all() {
-                metrics.share.with([drain.datacenter.as_str()]).set(f64::from(drain.share));
+                // The record of a drain outlives its datacenter.
+                let label = [drain.datacenter.as_str()];
+                if view.datacenters().iter().any(|dc| dc.name == drain.datacenter) {
+                    metrics.share.with(label).set(f64::from(drain.share));
+                } else {
+                    metrics.share.remove(label);
+                }
             }
             if view.datacenters().iter().any(|dc| dc.health != DatacenterHealth::Healthy) {
                 healthy_since = Instant::now();

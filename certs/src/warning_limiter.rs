@@ -12,6 +12,9 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// from many addresses.
 const REMEMBERED_MAX: usize = 256;
 
+/// The part of [`REMEMBERED_MAX`] that is reserved for new reasons, so that a scan cannot hide them.
+const RESERVED: usize = 32;
+
 /// Recently logged warnings.
 #[derive(Debug, Default)]
 pub struct WarningLimiter(BTreeMap<(IpAddr, String), Instant>);
@@ -24,7 +27,9 @@ impl WarningLimiter {
         if self.0.contains_key(&key) {
             return false;
         }
-        if self.0.len() >= REMEMBERED_MAX {
+        let is_repeated = self.0.keys().any(|(_, known)| known == reason);
+        let len_max = if is_repeated { REMEMBERED_MAX - RESERVED } else { REMEMBERED_MAX };
+        if self.0.len() >= len_max {
             count_overflow("peer_warnings");
             return false;
         }
@@ -53,8 +58,18 @@ mod tests {
         let mut limiter = WarningLimiter::default();
         let now = Instant::now();
         for n in 0..10_000_u32 {
-            limiter.should_log(now, IpAddr::from(n.to_be_bytes()), "expired");
+            limiter.should_log(now, IpAddr::from(n.to_be_bytes()), &n.to_string());
         }
         assert_eq!(limiter.0.len(), REMEMBERED_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_scan_does_not_hide_another_reason() {
+        let mut limiter = WarningLimiter::default();
+        let now = Instant::now();
+        for n in 0..2 * REMEMBERED_MAX as u32 {
+            limiter.should_log(now, IpAddr::from(n.to_be_bytes()), "no certificate");
+        }
+        assert!(limiter.should_log(now, IpAddr::from([10, 0, 0, 1]), "expired"));
     }
 }

@@ -20,8 +20,9 @@ use crate::{
     overflow::count_overflow,
 };
 
-/// Maximum number of remembered conflicts: the servers of some dozen datacenters. Further servers
-/// are rejected, too, but are neither listed nor reported.
+/// Maximum number of remembered conflicts: the servers of some dozen datacenters. A further server
+/// displaces one that has stopped responding. If there is none, it is rejected, too, but neither listed
+/// nor reported.
 const CLUSTER_CONFLICTS_MAX: usize = 256;
 
 /// A rejected server and the version of its record.
@@ -151,7 +152,10 @@ impl MemberList {
         conflict.since = same.map_or(conflict.since, |known| known.since);
         if known.is_none() && self.cluster_conflicts.len() >= CLUSTER_CONFLICTS_MAX {
             count_overflow("cluster_conflicts");
-            return false;
+            let conflicts = self.cluster_conflicts.iter();
+            let silent = conflicts.filter_map(|(at, stored)| Some((stored.silent_since?, *at)));
+            let Some((_, longest_silent)) = silent.min() else { return false };
+            self.cluster_conflicts.remove(&longest_silent);
         }
         self.cluster_conflicts.insert(addr, ConflictEntry { conflict, stamp, silent_since: None });
         is_new

@@ -25,13 +25,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::leaf_table::{
-    Leaf, LeafKey,
+    Leaf, LeafKey, make_room,
     renewal::{RenewalSchedule, RootIds},
 };
 use crate::agent::Agent;
-
-/// Maximum number of leaves: one for each service of the largest recommended agent, and more.
-const LEAVES_MAX: usize = 16 * 1024;
 
 /// How long a request waits for a renewal while the current leaf is still valid.
 const RENEWAL_WAIT: Duration = Duration::from_millis(500);
@@ -185,13 +182,7 @@ impl Agent {
             }
         })?;
         let before = leaves.remove(&key);
-        leaves.retain(|_, (leaf, _)| now < leaf.expires.0);
-        if leaves.len() >= LEAVES_MAX {
-            host::metrics::count_overflow("leaf_certificates");
-            let oldest = leaves.iter().min_by_key(|(_, (leaf, _))| leaf.index);
-            let oldest = oldest.map(|(key, _)| key.clone());
-            leaves.retain(|key, _| Some(key) != oldest.as_ref());
-        }
+        make_room(&mut leaves, Timestamp(now));
         let index = now.max(before.as_ref().map_or(0, |(leaf, _)| leaf.index + 1));
         let certificate = Arc::new(describe(&service, &grant, &private, index)?);
         let host_names = Some(grant.host_names.clone()).filter(|it| is_ingress || !it.is_empty());

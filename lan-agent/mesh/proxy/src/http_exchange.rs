@@ -66,9 +66,9 @@ pub(crate) struct RequestLease {
     _stream: Option<StreamLimit>,
 }
 
-/// The instance that owes a response. If this is dropped before the wait has ended, the client has given up.
+/// The instance that owes a connection or a response. If this is dropped before the wait has ended, the client has given up.
 #[derive(Default)]
-pub(crate) struct AwaitedResponse(Option<Arc<Member>>);
+pub(crate) struct AwaitedResponse(Mutex<Option<Arc<Member>>>);
 
 /// Returns how many streams the server of a connection permits. Each stream holds a clone.
 type StreamLimit = Arc<dyn Fn() -> usize + Send + Sync>;
@@ -91,10 +91,24 @@ struct UntilClosed(CancellationToken);
 
 impl AwaitedResponse {
     /// Counts the request, if one is waiting.
-    pub(crate) fn end(&mut self, outcome: Outcome) {
-        if let Some(member) = self.0.take() {
+    pub(crate) fn end(&self, outcome: Outcome) {
+        let waiting = self.0.lock().take();
+        if let Some(member) = waiting {
             member.meter.count(outcome);
         }
+    }
+
+    fn set(&self, member: Option<Arc<Member>>) {
+        *self.0.lock() = member;
+    }
+
+    /// Runs an attempt to connect. Of several attempts at a time, the oldest one owes the response. The pool counts
+    /// the attempts that fail.
+    async fn during<T>(&self, member: Arc<Member>, attempt: impl Future<Output = T>) -> T {
+        self.0.lock().get_or_insert_with(|| member.clone());
+        let outcome = attempt.await;
+        self.0.lock().take_if(|waiting| Arc::ptr_eq(waiting, &member));
+        outcome
     }
 }
 
@@ -117,7 +131,7 @@ impl HttpUpstream {
         self: &Arc<Self>,
         request: Request<RequestBody>,
         connect_timeout: Duration,
-        awaited: &mut AwaitedResponse,
+        awaited: &AwaitedResponse,
     ) -> Result<(Response<Incoming>, RequestLease), ConnectionError> {
         let (head, body) = request.into_parts();
         let spare_head =
@@ -127,9 +141,10 @@ impl HttpUpstream {
         let mut request = Request::from_parts(head, body);
         loop {
             sends += 1;
-            let dialing =
-                self.upstream.pool.dial(connect_timeout, |member| self.sender(member, version));
-            let (mut sender, member) = dialing.await?;
+            let dialing = self.upstream.pool.dial(connect_timeout, |member| {
+                awaited.during(member.clone(), self.sender(member, version))
+            });
+            let (mut sender, member) = dialing.await.inspect_err(|_| awaited.set(None))?;
             let stream = match &mut sender {
                 Sender::Http1(_) => None,
                 Sender::Http2(_, limit) => limit.take(),
@@ -137,7 +152,7 @@ impl HttpUpstream {
             let lease = RequestLease { member: member.lease(), _stream: stream };
             let may_repeat = spare_head.is_some() && sends < SENDS_MAX;
             let began = Instant::now();
-            awaited.0 = Some(member.clone());
+            awaited.set(Some(member.clone()));
             let (unsent, reason) = tokio::select! {
                 biased;
                 outcome = sender.send(request) => match outcome {
@@ -153,7 +168,7 @@ impl HttpUpstream {
             };
             match unsent {
                 // An instance may close an unused connection at any time.
-                Some(_) => awaited.0 = None,
+                Some(_) => awaited.set(None),
                 None => awaited.end(Outcome::Failed),
             }
             let spare =

@@ -77,14 +77,14 @@ pub(crate) async fn send(
         route.request_timeout(),
         origin.record.clone(),
     );
-    let mut awaited = AwaitedResponse::default();
+    let awaited = AwaitedResponse::default();
     let sending = send_with_retries(
         target,
         route,
         head,
         timer.request(body),
         upstream.connect_timeout(split),
-        &mut awaited,
+        &awaited,
     );
     let outcome = timer.limit(sending).await;
     awaited.end(Outcome::Failed);
@@ -101,7 +101,7 @@ async fn send_with_retries(
     head: request::Parts,
     body: TimedBody<Incoming>,
     connect_timeout: Duration,
-    awaited: &mut AwaitedResponse,
+    awaited: &AwaitedResponse,
 ) -> Result<(Response<Incoming>, RequestLease), ConnectionError> {
     let destination = &route.definition.destination;
     if body.is_end_stream() {

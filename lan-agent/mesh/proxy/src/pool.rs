@@ -121,31 +121,30 @@ impl Pool {
         timeout_at(deadline, self.members.get()).await.map_err(|_| ConnectionError::NotLoaded)?;
         let mut running = FuturesUnordered::new();
         let mut tried = Vec::<Arc<Member>>::new();
+        let mut unfinished = Vec::<Arc<Member>>::new();
         let mut last_error = ConnectionError::NoInstance;
         let mut attempts = 0;
         let mut repeated = 1;
         let mut standby = None;
         loop {
             let mut next = self.members.current().and_then(|it| self.select(&it.weighted, &tried));
-            if next.is_none()
-                && attempts > 0
-                && (running.is_empty() || Instant::now() >= standby_at)
-            {
-                if standby.is_none() {
-                    standby = Some(self.standby_members().await);
-                }
-                next = standby.as_ref().and_then(|members| self.select(members, &tried));
+            let is_standby_due = running.is_empty() || Instant::now() >= standby_at;
+            if next.is_none() && attempts > 0 && is_standby_due {
+                next = self.select_standby(&mut standby, &tried).await;
             }
             let next = next.filter(|_| attempts < ATTEMPTS_MAX);
             if let Some(member) = next.clone() {
                 attempts += 1;
                 tried.push(member.clone());
+                unfinished.push(member.clone());
                 running.push(attempt(member.clone()).map(|outcome| (outcome, member)));
             } else if running.is_empty() {
                 return Err(last_error);
             }
             let delayed = deadline.min(Instant::now() + ATTEMPT_DELAY);
-            match timeout_at(delayed, running.next()).await.unwrap_or(None) {
+            let ended = timeout_at(delayed, running.next()).await.unwrap_or(None);
+            unfinished.retain(|it| ended.as_ref().is_none_or(|(_, done)| !Arc::ptr_eq(it, done)));
+            match ended {
                 Some((Ok(connection), member)) => {
                     member.record_success();
                     return Ok((connection, member));
@@ -169,12 +168,24 @@ impl Pool {
                 None => {
                     next.inspect(|member| member.record_slow());
                     if delayed == deadline {
-                        tried.last().inspect(|member| member.count_failed_attempt());
+                        unfinished.iter().for_each(|member| member.count_failed_attempt());
                         return Err(ConnectionError::Timeout(timeout));
                     }
                 }
             }
         }
+    }
+
+    /// Loads the standby members into `cached` at the first call of a connection.
+    async fn select_standby(
+        &self,
+        cached: &mut Option<WeightedMembers>,
+        tried: &[Arc<Member>],
+    ) -> Option<Arc<Member>> {
+        if cached.is_none() {
+            *cached = Some(self.standby_members().await);
+        }
+        self.select(cached.as_ref()?, tried)
     }
 
     async fn standby_members(&self) -> WeightedMembers {

@@ -90,8 +90,10 @@ fn count(
     entries: impl Iterator<Item = AccessLogCommon>,
 ) {
     for entry in entries {
-        // If a later attempt has succeeded, the entry names that instance instead of the failed one.
-        if log == FailureLog::Connections && entry.upstream_local_address.is_some() {
+        // If a later attempt to connect has succeeded, the entry names that instance instead of the failed one. And load
+        // reports have the timeouts of requests that were sent.
+        let was_connected = entry.upstream_local_address.is_some();
+        if was_connected && matches!(log, FailureLog::Connections | FailureLog::Timeouts) {
             continue;
         }
         let Some((service, dc)) = peer_of(&entry) else { continue };
@@ -105,7 +107,9 @@ fn count(
 
         let counts = failures.entry(destination).or_default();
         match log {
-            FailureLog::Connections | FailureLog::Attempts => counts.failed += 1,
+            FailureLog::Connections | FailureLog::Attempts | FailureLog::Timeouts => {
+                counts.failed += 1
+            }
             FailureLog::Cancelled => counts.cancelled += 1,
         }
     }

@@ -21,6 +21,8 @@ topology::named_enum! {
         Connections = "failed_connections",
         /// Attempts to send an HTTP request that have failed or timed out.
         Attempts = "failed_attempts",
+        /// HTTP requests that the timeout of their route has ended. Load reports lack those that had no connection yet.
+        Timeouts = "timed_out_requests",
         /// HTTP requests that the client has ended before any response.
         Cancelled = "cancelled_requests",
     }
@@ -59,6 +61,7 @@ impl FailureLog {
         };
         match self {
             Self::Connections => with_flags(&["UF", "URX"]),
+            Self::Timeouts => with_flags(&["UT"]),
             // An empty list stands for any flag.
             Self::Attempts => with_flags(&[]),
             // The defaults of the comparison mean "equal to 0", the status of a request without a response.

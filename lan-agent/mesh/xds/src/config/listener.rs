@@ -52,8 +52,10 @@ impl Builder<'_> {
             Router { upstream_log: Vec::from_iter(self.failure_log(FailureLog::Attempts)) };
         http.http_filters
             .push(HttpFilter { name: "router".to_owned(), typed_config: pack(&router) });
+        let mut access_log = self.filter_logs(FailureLog::Cancelled);
+        access_log.extend(self.failure_log(FailureLog::Timeouts));
         filter(&HttpConnectionManager {
-            access_log: self.filter_logs(FailureLog::Cancelled),
+            access_log,
             tracing: options.envoy_tracing_json.is_string().then_some(tracing),
             max_request_headers_kb: (headers_kib > 0).then_some(headers_kib),
             ..http

@@ -100,6 +100,11 @@ impl CachedPool for ChainUpstream {
         let is_filled = |it: &Arc<HttpUpstream>| it.upstream.pool.was_ever_filled();
         self.targets.current().is_some_and(|targets| targets.upstreams.values().any(is_filled))
     }
+
+    fn is_empty(&self) -> bool {
+        let is_empty = |it: &Arc<HttpUpstream>| it.upstream.pool.is_empty();
+        self.targets.current().is_some_and(|targets| targets.upstreams.values().all(is_empty))
+    }
 }
 
 impl Targets {

@@ -44,6 +44,18 @@ pub(crate) enum ConnectionError {
 }
 
 impl ConnectionError {
+    /// All results of [`Self::reason`].
+    pub(crate) const REASONS: [&'static str; 8] = [
+        "no_instance",
+        "timeout",
+        "connect",
+        "certificate",
+        "handshake",
+        "denied",
+        "unavailable",
+        "http",
+    ];
+
     /// Returns the label in metrics.
     pub(crate) fn reason(&self) -> &'static str {
         match self {

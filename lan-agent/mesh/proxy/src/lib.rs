@@ -121,6 +121,6 @@ pub async fn run(config: ProxyConfig) -> Result<(), ProxyError> {
     };
     tokio::select! {
         outcome = serving => outcome,
-        never = context.usage.report(context.connection.another()) => match never {},
+        never = context.usage.report(&context.metrics, context.connection.another()) => match never {},
     }
 }

@@ -35,6 +35,7 @@ use crate::{
     context::Context,
     copy::copy,
     error::ConnectionError,
+    metrics::SLOW_REASON,
     response_counter::ResponseCounter,
     socket::Socket,
     usage::{Flow, Meter, Outcome},
@@ -107,7 +108,11 @@ impl Member {
     /// Avoids the member until an attempt succeeds after all.
     pub(crate) fn record_slow(&self) {
         *self.failed_at.lock() = Some(Instant::now());
-        self.context.metrics.failed_attempts.with([&self.endpoint.service, "slow"]).increment(1);
+        self.context
+            .metrics
+            .failed_attempts
+            .with([&self.endpoint.service, SLOW_REASON])
+            .increment(1);
     }
 
     pub(crate) fn record_success(&self) {

@@ -2,6 +2,11 @@
 
 use topology::series;
 
+use crate::error::ConnectionError;
+
+/// The reason of an attempt that has not finished in time.
+pub(crate) const SLOW_REASON: &str = "slow";
+
 series! {
     pub(crate) struct ProxyMetrics {
         /// Open connections, or HTTP requests in progress.
@@ -22,5 +27,23 @@ series! {
         rejected: Counter = "causeway.proxy.rejected",
         /// When the leaf certificate expires, in seconds since 1970.
         leaf_expiry: Gauge by service = "causeway.proxy.leaf_expiry_seconds",
+    }
+}
+
+impl ProxyMetrics {
+    /// Ends the series with this direction, service and datacenter.
+    pub(crate) fn remove_traffic(&self, labels: [&str; 3]) {
+        self.open.remove(labels);
+        self.forwarded.remove(labels);
+        self.sent.remove(labels);
+        self.received.remove(labels);
+    }
+
+    pub(crate) fn remove_failures(&self, service: &str) {
+        for reason in ConnectionError::REASONS {
+            self.failures.remove([service, reason]);
+            self.failed_attempts.remove([service, reason]);
+        }
+        self.failed_attempts.remove([service, SLOW_REASON]);
     }
 }

@@ -1,27 +1,30 @@
 //! Pools that are created when a client first asks for a name.
 //!
 //! Each one holds a query at the agent, and clients can send any name. So pools of names without
-//! instances are few, and are removed as soon as another one is needed.
+//! instances are few, and are removed as soon as another one is needed. The pool of an idle service stays while there is
+//! room, because its metrics end with it.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use host::metrics::count_overflow;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::pool::Pool;
 
 /// All pools of a gateway.
-const POOLS_MAX: usize = 1024;
+pub(crate) const POOLS_MAX: usize = 1024;
 
 /// Pools that wait for their first instance.
 const EMPTY_POOLS_MAX: usize = 64;
 
-/// Time after which an unused pool may be removed.
+/// Time after which an unused pool may be removed, if it has lost all its instances or the cache is full.
 const UNUSED_TIME: Duration = Duration::from_secs(3600);
 
 /// One pool, or several for one name.
 pub(crate) trait CachedPool {
     fn was_ever_filled(&self) -> bool;
+    fn is_empty(&self) -> bool;
 }
 
 pub(crate) struct PoolCache<K, V>(Mutex<BTreeMap<K, (Arc<V>, Instant)>>);
@@ -31,7 +34,7 @@ impl<K: Ord + Clone, V: CachedPool> PoolCache<K, V> {
         Self(Mutex::default())
     }
 
-    /// Returns `None` if there are too many pools.
+    /// Returns `None` if too many pools are in use.
     pub(crate) fn get(&self, key: &K, create: impl FnOnce() -> Arc<V>) -> Option<Arc<V>> {
         let mut pools = self.0.lock();
         let now = Instant::now();
@@ -41,12 +44,27 @@ impl<K: Ord + Clone, V: CachedPool> PoolCache<K, V> {
         }
         let exists = V::was_ever_filled;
         pools.retain(|_, (value, used_at)| {
-            Arc::strong_count(value) > 1 || (exists(value) && now < *used_at + UNUSED_TIME)
+            let has_ended = value.is_empty() && now >= *used_at + UNUSED_TIME;
+            Arc::strong_count(value) > 1 || (exists(value) && !has_ended)
         });
         let empty = pools.values().filter(|(value, _)| !exists(value)).count();
-        if pools.len() >= POOLS_MAX || empty >= EMPTY_POOLS_MAX {
+        if empty >= EMPTY_POOLS_MAX {
+            count_overflow("gateway_pools");
             return None;
         }
+
+        if pools.len() >= POOLS_MAX {
+            count_overflow("gateway_pools");
+            // An idle service keeps its place for a while, so that more services than places do not displace each other.
+            let replaceable = pools.iter().filter(|(_, (value, used_at))| {
+                Arc::strong_count(value) == 1 && (value.is_empty() || now >= *used_at + UNUSED_TIME)
+            });
+            let oldest =
+                replaceable.min_by_key(|(_, (value, used_at))| (!value.is_empty(), *used_at));
+            let displaced = oldest?.0.clone();
+            pools.remove(&displaced);
+        }
+
         let value = create();
         pools.insert(key.clone(), (value.clone(), now));
         Some(value)
@@ -56,5 +74,9 @@ impl<K: Ord + Clone, V: CachedPool> PoolCache<K, V> {
 impl CachedPool for Pool {
     fn was_ever_filled(&self) -> bool {
         Pool::was_ever_filled(self)
+    }
+
+    fn is_empty(&self) -> bool {
+        Pool::is_empty(self)
     }
 }

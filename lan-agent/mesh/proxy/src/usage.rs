@@ -1,7 +1,7 @@
 //! Counts connections, requests and errors, and reports them to the agent for readiness, drains and failover.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     convert::Infallible,
     sync::{
         Arc,
@@ -84,6 +84,23 @@ pub(crate) struct Meter {
 #[derive(Default)]
 pub(crate) struct Usage(Mutex<BTreeMap<MeterKey, Arc<Meter>>>);
 
+impl Flow {
+    /// Returns the label in metrics.
+    fn direction(&self) -> &'static str {
+        match self {
+            Self::Inbound(_) => "inbound",
+            Self::Outbound(_) => "outbound",
+            Self::Transit => "transit",
+        }
+    }
+}
+
+impl MeterKey {
+    fn labels(&self) -> [&str; 3] {
+        [self.flow.direction(), &self.service, &self.dc]
+    }
+}
+
 impl Meter {
     pub(crate) fn start(&self) {
         self.open.fetch_add(1, Relaxed);
@@ -126,12 +143,7 @@ impl Usage {
         service: &str,
         dc: &str,
     ) -> Arc<Meter> {
-        let direction = match flow {
-            Flow::Inbound(_) => "inbound",
-            Flow::Outbound(_) => "outbound",
-            Flow::Transit => "transit",
-        };
-        let labels = [direction, service, dc];
+        let labels = [flow.direction(), service, dc];
         let create = || Meter {
             open: AtomicU64::new(0),
             started: AtomicU64::new(0),
@@ -146,12 +158,17 @@ impl Usage {
     }
 
     /// Sends reports until it is dropped. A lost one is not repeated.
-    pub(crate) async fn report(&self, mut agent: AgentConnection) -> Infallible {
+    pub(crate) async fn report(
+        &self,
+        metrics: &ProxyMetrics,
+        mut agent: AgentConnection,
+    ) -> Infallible {
         let mut last = Instant::now();
         loop {
             sleep(REPORT_INTERVAL).await;
             let reports = self.take_reports(last.elapsed());
             last = Instant::now();
+            self.remove_unused(metrics);
             for report in reports {
                 let path = "/v1/federation/mesh/usage";
                 let body = json!(report).to_string().into();
@@ -166,7 +183,7 @@ impl Usage {
 
     /// Returns one report for each service of this process, and starts the next period.
     fn take_reports(&self, period: Duration) -> Vec<UsageReport> {
-        let mut meters = self.0.lock();
+        let meters = self.0.lock();
         let mut reports = BTreeMap::new();
         for (MeterKey { flow, service, dc }, meter) in meters.iter() {
             let (Flow::Inbound(reporter) | Flow::Outbound(reporter)) = flow else { continue };
@@ -197,9 +214,35 @@ impl Usage {
                 });
             }
         }
-        let reports = reports.into_values().collect();
-        meters.retain(|_, meter| Arc::strong_count(meter) > 1);
-        reports
+        reports.into_values().collect()
+    }
+
+    /// Removes the meters that no instance uses any more, and their metrics. An idle instance keeps its meter.
+    fn remove_unused(&self, metrics: &ProxyMetrics) {
+        let mut meters = self.0.lock();
+        let mut unused = Vec::new();
+        meters.retain(|key, meter| {
+            let is_used = Arc::strong_count(meter) > 1;
+            if !is_used {
+                unused.push(key.clone());
+            }
+            is_used
+        });
+        if unused.is_empty() {
+            return;
+        }
+
+        // The meters of different reporters share their series.
+        let labels: BTreeSet<_> = meters.keys().map(MeterKey::labels).collect();
+        let services: BTreeSet<_> = meters.keys().map(|key| &key.service).collect();
+        for key in &unused {
+            if !labels.contains(&key.labels()) {
+                metrics.remove_traffic(key.labels());
+            }
+            if !services.contains(&key.service) {
+                metrics.remove_failures(&key.service);
+            }
+        }
     }
 }
 
@@ -235,6 +278,7 @@ mod tests {
             }],
         });
         assert_eq!(json!(usage.take_reports(Duration::from_secs(2))), json!([expected]));
+        usage.remove_unused(&metrics);
         let next = json!(usage.take_reports(Duration::from_secs(2))[0]);
         assert_eq!((&next["Inbound"]["Rate"], &next["Upstreams"]), (&json!(0.0), &json!(null)));
     }

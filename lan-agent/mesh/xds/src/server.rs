@@ -47,7 +47,7 @@ const DELTA_METHOD: &str =
 const LOAD_METHOD: &str = "/envoy.service.load_stats.v3.LoadReportingService/StreamLoadStats";
 const LOG_METHOD: &str = "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs";
 
-/// Limit for the streams of one connection. Envoy opens up to three.
+/// Limit for the streams of one connection. Envoy opens up to four.
 const STREAMS_MAX: u32 = 16;
 
 /// A connection is closed if a ping after this time gets no answer within the same time.
@@ -121,6 +121,7 @@ async fn accept(proxies: &Arc<Proxies>, slots: &ConnectionSlots, listener: &Http
         };
         while connections.try_join_next().is_some() {}
         let Some(slot) = slots.take().await else {
+            host::metrics::count_overflow("grpc_connections");
             if proxies.should_warn("connections") {
                 warn!(
                     "gRPC connection rejected: too many are open; raise the limit for open files"

@@ -11,7 +11,10 @@ use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::{context::Limits, pool_cache::PoolCache};
+use crate::{
+    context::Limits,
+    pool_cache::{CachedPool, POOLS_MAX, PoolCache},
+};
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -156,6 +159,20 @@ async fn standby_instances_are_tried_only_if_no_other_one_is_reached() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_timeout_is_an_error_of_the_datacenter_that_has_not_answered() {
+    let mut fixture = Fixture::new(&["frozen"]);
+    fixture.pool.set_standby(|| {
+        let in_dc2 = |(endpoint, weight): (Endpoint, u64)| {
+            (Endpoint { dc: "dc2".to_owned(), ..endpoint }, weight)
+        };
+        Watched::fixed(endpoints(&["killed"]).into_iter().map(in_dc2).collect::<Endpoints>())
+    });
+    assert_eq!(fixture.dial().await, "frozen killed => timeout after 5s");
+    let members = fixture.pool.members.get().await;
+    assert_eq!(members.weighted[0].0.meter.take_counts().errors, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn connections_to_a_standby_instance_stay_only_if_a_failover_follows() {
     for (answer, is_closed) in [("remote", false), ("good", true)] {
         let fixture = with_standby(&["killed"]);
@@ -179,4 +196,30 @@ async fn unknown_names_do_not_displace_the_pools_of_services() {
     drop(held);
     assert!((100..2000).all(|name| cache.get(&name, || pool(&[])).is_some()));
     assert!(cache.get(&0, || pool(&[])).unwrap().was_ever_filled());
+}
+
+#[tokio::test(start_paused = true)]
+async fn former_services_leave_a_full_cache_before_idle_ones() {
+    let cache = PoolCache::new();
+    let idle = Arc::downgrade(&cache.get(&0, || Arc::new(CacheEntry { is_empty: false })).unwrap());
+    sleep(Duration::from_hours(2)).await;
+    for name in 1..2 * POOLS_MAX {
+        assert!(cache.get(&name, || Arc::new(CacheEntry { is_empty: true })).is_some());
+    }
+    assert!(idle.upgrade().is_some());
+}
+
+/// The pool of a service that has had instances.
+struct CacheEntry {
+    is_empty: bool,
+}
+
+impl CachedPool for CacheEntry {
+    fn was_ever_filled(&self) -> bool {
+        true
+    }
+
+    fn is_empty(&self) -> bool {
+        self.is_empty
+    }
 }

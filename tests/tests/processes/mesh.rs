@@ -3,9 +3,11 @@
 mod commands;
 mod control_plane;
 pub(crate) mod envoy;
+mod error_rates;
 mod gateways;
 mod guards;
 mod pairs;
+mod path_checks;
 pub(crate) mod proxies;
 mod registration;
 mod routes;

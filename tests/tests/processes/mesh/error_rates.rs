@@ -1,0 +1,229 @@
+//! Every kind of failure through real proxies, and what the error rates say about it.
+//!
+//! Each case is a service with a sidecar. One caller keeps calling all of them, until the rates of all cases are right
+//! at the same time. The rates cover the last 30 s, so an error during the start cannot fail the test.
+
+use std::{future::pending, io, net::SocketAddr, time::Duration};
+
+use serde_json::{Value, json};
+use tests::harness::{agent::AgentProcess, timeouts, until};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use crate::mesh::{
+    envoy::fixture::{add_service, plan, set_entry},
+    pairs::Pair,
+    proxies::fixture::{at, serve},
+};
+
+/// The names are those of the services.
+const CASES: [Case; 14] = [
+    Case::http("closed", Behavior::ClosedSidecar, Expected::CallersFail),
+    Case::http("refused", Behavior::Refuse, Expected::CallersFail),
+    Case::http("no-response", Behavior::Close, Expected::CallersFail),
+    Case::http("status-500", Behavior::ServerError, Expected::CallersFail),
+    Case::http("hanging", Behavior::Hang, Expected::CallersFail),
+    Case::http("route-timeout", Behavior::ExceedRouteTimeout, Expected::CallersFail),
+    Case::http("frozen", Behavior::FrozenSidecar, Expected::CallersFail),
+    Case::http("long-poll", Behavior::LongPoll, Expected::NoErrors),
+    Case::http("stream", Behavior::Stream, Expected::NoErrors),
+    Case::http("few-cancelled", Behavior::HangRarely, Expected::NoErrors),
+    Case::tcp("tcp-closed", Behavior::ClosedSidecar, Expected::CallersFail),
+    // A calling Envoy only sees a connection that is accepted and then closed.
+    Case::tcp("tcp-refused", Behavior::Refuse, Expected::InstancesFail),
+    Case::tcp("tcp-no-response", Behavior::Close, Expected::NotChecked),
+    Case::tcp("tcp-hanging", Behavior::Hang, Expected::NotChecked),
+];
+
+/// A rate needs this many requests. The long polls take longest for them, so the other cases have several reports.
+const REQUESTS_MIN: u64 = 4;
+
+/// Longer than the built-in proxy waits before it probes an instance, or gives up a half-closed connection.
+const LONG_POLL_TIME: Duration = Duration::from_millis(2500);
+
+/// How long a caller waits for a request that hangs.
+const CALLER_TIMEOUT: Duration = Duration::from_millis(500);
+
+const CALL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// One in this many calls hangs in [`Behavior::HangRarely`]. One in four still counts as usual.
+const CALLS_PER_CANCELLATION: u64 = 10;
+
+#[derive(Clone, Copy)]
+struct Case {
+    name: &'static str,
+    protocol: &'static str,
+    behavior: Behavior,
+    expected: Expected,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Behavior {
+    /// Nothing listens at the port of the sidecar.
+    ClosedSidecar,
+    /// The port of the sidecar accepts connections, but the route timeout ends the wait for the TLS handshake.
+    FrozenSidecar,
+    /// The sidecar runs, but nothing listens at the port of the application.
+    Refuse,
+    /// The application closes the connection without a response.
+    Close,
+    ServerError,
+    /// The application never responds, and the caller gives up.
+    Hang,
+    HangRarely,
+    /// The application never responds, and the proxy gives up.
+    ExceedRouteTimeout,
+    LongPoll,
+    /// The response never ends, and the caller leaves after its first bytes.
+    Stream,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Expected {
+    /// The callers report every request as an error.
+    CallersFail,
+    /// The sidecar of the service reports every request as an error.
+    InstancesFail,
+    NoErrors,
+    NotChecked,
+}
+
+impl Case {
+    const fn http(name: &'static str, behavior: Behavior, expected: Expected) -> Self {
+        Self { name, protocol: "http", behavior, expected }
+    }
+
+    const fn tcp(name: &'static str, behavior: Behavior, expected: Expected) -> Self {
+        Self { name, protocol: "tcp", behavior, expected }
+    }
+
+    async fn register(self, agent: &AgentProcess, port: u16) {
+        set_entry(agent, "service-defaults", self.name, json!({ "Protocol": self.protocol })).await;
+        if matches!(self.behavior, Behavior::ExceedRouteTimeout | Behavior::FrozenSidecar) {
+            let resolver = json!({ "RequestTimeout": "500ms" });
+            set_entry(agent, "service-resolver", self.name, resolver).await;
+        }
+        add_service(agent, self.name, self.name, port, &[]).await;
+    }
+
+    async fn keep_calling(self, upstream: SocketAddr) {
+        for number in 1_u64.. {
+            let hangs = self.behavior == Behavior::Hang
+                || (self.behavior == Behavior::HangRarely
+                    && number.is_multiple_of(CALLS_PER_CANCELLATION));
+            let request = match (self.protocol, hangs) {
+                ("tcp", _) => "ping\n",
+                (_, true) => "GET /hang HTTP/1.1\r\nHost: test\r\n\r\n",
+                (_, false) => "GET / HTTP/1.1\r\nHost: test\r\n\r\n",
+            };
+            let limit = if hangs { CALLER_TIMEOUT } else { timeouts::ANSWER };
+            let _may_fail = timeout(limit, call(upstream, request)).await;
+            sleep(CALL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the rates of this case if they are not as expected.
+    fn mismatch(self, rates: &[Value]) -> Option<String> {
+        let own: Vec<_> = rates.iter().filter(|rate| rate["Service"] == self.name).collect();
+        let is_expected = |rate: &&Value| {
+            let requests = rate["Requests"].as_u64().unwrap();
+            let errors = rate["Errors"].as_u64().unwrap();
+            let is_from_callers = rate["Callers"] == "dc1";
+            let is_checked = rate["NotChecked"].is_null();
+            requests >= REQUESTS_MIN
+                && match self.expected {
+                    Expected::CallersFail => is_from_callers && errors == requests,
+                    Expected::InstancesFail => !is_from_callers && errors == requests,
+                    Expected::NoErrors => {
+                        is_from_callers && is_checked && own.iter().all(|it| it["Errors"] == 0)
+                    }
+                    Expected::NotChecked => is_from_callers && !is_checked,
+                }
+        };
+        let describe = || format!("{}: expected {:?}: {}", self.name, self.expected, json!(own));
+        (!own.iter().any(is_expected)).then(describe)
+    }
+}
+
+/// Sends a request, and closes the connection after the first bytes of the response.
+async fn call(upstream: SocketAddr, request: &str) -> io::Result<usize> {
+    let mut stream = TcpStream::connect(upstream).await?;
+    stream.write_all(request.as_bytes()).await?;
+    stream.read(&mut [0; 1024]).await
+}
+
+async fn respond(behavior: Behavior, mut stream: TcpStream) -> io::Result<()> {
+    let mut request = [0; 8192];
+    let len = stream.read(&mut request).await?;
+    let hangs = request[..len].starts_with(b"GET /hang");
+    let status = match behavior {
+        Behavior::ClosedSidecar | Behavior::Refuse | Behavior::Close => return Ok(()),
+        Behavior::FrozenSidecar | Behavior::Hang | Behavior::ExceedRouteTimeout => pending().await,
+        Behavior::HangRarely if hangs => pending().await,
+        Behavior::HangRarely => "200 OK",
+        Behavior::ServerError => "500 Internal Server Error",
+        Behavior::LongPoll => {
+            sleep(LONG_POLL_TIME).await;
+            "200 OK"
+        }
+        Behavior::Stream => {
+            stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 99\r\n\r\nfirst").await?;
+            pending().await
+        }
+    };
+    let response = format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
+    stream.write_all(response.as_bytes()).await
+}
+
+mod failures_are_errors_and_slow_successes_are_not {
+    use crate::mesh::pairs::test_all_pairs;
+
+    test_all_pairs!(check_cases, built_in_to_built_in, "built-in", "built-in");
+    test_all_pairs!(check_cases, envoy_to_envoy, "oldest", "newest");
+}
+
+async fn check_cases(Pair { source, destination }: Pair) {
+    let mut cluster = plan(&["dc1"]);
+    cluster.launch().await;
+    let agent = &cluster.agents[0];
+
+    let mut applications = Vec::new();
+    let mut sidecars = Vec::new();
+    for (case, port) in CASES.into_iter().zip((7000_u16..).step_by(2)) {
+        case.register(agent, port).await;
+        let application = move |stream| respond(case.behavior, stream);
+        match case.behavior {
+            Behavior::ClosedSidecar => {}
+            Behavior::FrozenSidecar => {
+                applications.push(serve(at(agent, port + 1), application).await);
+            }
+            Behavior::Refuse => sidecars.push(destination.sidecar(agent, case.name).await),
+            _ => {
+                applications.push(serve(at(agent, port), application).await);
+                sidecars.push(destination.sidecar(agent, case.name).await);
+            }
+        }
+    }
+
+    let upstreams: Vec<_> = CASES.iter().map(|case| case.name).zip(9100_u16..).collect();
+    add_service(agent, "web", "web", 7100, &upstreams).await;
+    let web = source.sidecar(agent, "web").await;
+    let mut callers = JoinSet::new();
+    for (case, (_, port)) in CASES.into_iter().zip(upstreams) {
+        callers.spawn(case.keep_calling(at(agent, port)));
+    }
+
+    until(timeouts::LONG, "all error rates are as expected", async || {
+        let answer = agent.client().json("/v1/federation/failover/errors").await;
+        let answer = answer.map_err(|error| format!("{error:#}"))?;
+        let rates = answer["Rates"].as_array().unwrap();
+        let mismatches: Vec<_> = CASES.iter().filter_map(|case| case.mismatch(rates)).collect();
+        mismatches.is_empty().then_some(()).ok_or(mismatches.join("\n"))
+    })
+    .await;
+    web.assert_nothing_rejected().await;
+}

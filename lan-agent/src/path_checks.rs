@@ -71,6 +71,7 @@ pub async fn run(agent: Arc<Agent>, PathCheckSettings { scope, networks }: PathC
             node: agent.config.me.name.as_str().into(),
             scope: scope.clone(),
             translates_wan: agent.config.translate_wan,
+            probes_gateways: true,
             results: std::mem::take(&mut results),
         };
         let assignment = match exchange(&agent, request).await {
@@ -155,7 +156,8 @@ async fn connect(probe: &PathProbe, addr: SocketAddr) -> io::Result<()> {
         return Ok(());
     }
     let ServicePath { service, dc } = &probe.path;
-    stream.write_all(&Destination { service, dc: dc.as_str(), subset: "" }.client_hello()?).await?;
+    let destination = Destination { service, dc: dc.as_str(), subset: "" };
+    stream.write_all(&destination.client_hello(&probe.trust_domain)?).await?;
     let closed = |_| io::Error::other("the mesh gateway closed the connection");
     stream.read_u8().await.map(drop).map_err(closed)
 }
@@ -193,7 +195,15 @@ mod tests {
     async fn check(prober: &PathProber, addrs: &[SocketAddr], is_gateway: bool) -> PathOutcome {
         let path = ServicePath { service: "web".into(), dc: "dc2".parse().unwrap() };
         let addresses = addrs.iter().map(|addr| (addr.ip().to_string().into(), addr.port()));
-        prober.check(PathProbe { path, addresses: addresses.collect(), is_gateway }).await.1
+        prober
+            .check(PathProbe {
+                path,
+                addresses: addresses.collect(),
+                is_gateway,
+                trust_domain: "consul".into(),
+            })
+            .await
+            .1
     }
 
     #[tokio::test]

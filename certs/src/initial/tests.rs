@@ -177,7 +177,9 @@ proptest! {
 }
 
 fn hello_over_tcp() -> Vec<u8> {
-    crate::mesh::tls::Destination { service: "DB", dc: "dc2", subset: "" }.client_hello().unwrap()
+    crate::mesh::tls::Destination { service: "DB", dc: "dc2", subset: "" }
+        .client_hello("consul")
+        .unwrap()
 }
 
 #[test]

@@ -98,14 +98,15 @@ impl<'a> Destination<'a> {
         (!service.is_empty() && !dc.is_empty()).then_some(Self { service, dc, subset: "" })
     }
 
-    /// Returns the first message of a handshake, to find out whether a server responds.
-    pub fn client_hello(self) -> io::Result<Vec<u8>> {
+    /// Returns the first message of a handshake, to find out whether a server responds. A gateway with Envoy only routes
+    /// names with the right trust domain.
+    pub fn client_hello(self, trust_domain: &str) -> io::Result<Vec<u8>> {
         let config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(DEFAULT_VERSIONS)
             .map_err(io::Error::other)?
             .with_root_certificates(RootCertStore::empty())
             .with_no_client_auth();
-        let connection = ClientConnection::new(Arc::new(config), self.server_name("consul"));
+        let connection = ClientConnection::new(Arc::new(config), self.server_name(trust_domain));
         let mut hello = Vec::new();
         connection.map_err(io::Error::other)?.write_tls(&mut hello)?;
         Ok(hello)

@@ -132,8 +132,13 @@ impl Federation {
     fn check_paths(&mut self, agent: usize) {
         let node = format!("agent{agent}").into();
         let results = self.results.remove(&agent).unwrap_or_default();
-        let request =
-            PathCheckRequest { node, scope: Default::default(), translates_wan: false, results };
+        let request = PathCheckRequest {
+            node,
+            scope: Default::default(),
+            translates_wan: false,
+            probes_gateways: true,
+            results,
+        };
         let assignment: PathAssignment = serde_json::from_value(
             self.ask(0, Operation::Signals(SignalRequest::CheckPaths(request))),
         )

@@ -25,6 +25,9 @@ pub struct PathCheckRequest {
     pub scope: ServiceScope,
     /// Whether the agent shows remote instances with their WAN addresses (`translate_wan_addrs`).
     pub translates_wan: bool,
+    /// Whether the agent uses [`PathProbe::trust_domain`]. Earlier versions do not, so Envoy's gateways would reject them.
+    #[serde(default)]
+    pub probes_gateways: bool,
     pub results: Vec<(ServicePath, PathOutcome)>,
 }
 
@@ -71,6 +74,9 @@ pub struct PathProbe {
     /// Whether the addresses belong to mesh gateways. A gateway accepts every connection, so the probe
     /// waits for the instance behind the gateway to begin a TLS handshake.
     pub is_gateway: bool,
+    /// The trust domain of the mesh, for the server name in that handshake.
+    #[serde(default)]
+    pub trust_domain: Text,
 }
 
 impl ServiceScope {

@@ -17,7 +17,9 @@ use std::{
 };
 
 use certs::mesh::tls::Destination;
-use discovery::{instance::InstanceKind, intentions::Rules, routing::Endpoint};
+use discovery::{
+    certificates::Roots, instance::InstanceKind, intentions::Rules, routing::Endpoint,
+};
 use futures::{
     FutureExt,
     future::{BoxFuture, Shared},
@@ -196,9 +198,10 @@ async fn probe(context: Arc<Context>, endpoint: Endpoint) -> io::Result<()> {
     let mut socket = Socket::connect(&context.resolver, &addr.host, addr.port).await?;
     if is_gateway {
         // The gateway passes it on, so that the whole route is probed.
-        socket
-            .write_all(&Destination { service: &service, dc: &dc, subset: &subset }.client_hello()?)
-            .await?;
+        let roots = Roots::watch(&context.agent).observe();
+        let trust_domain = roots.as_ref().map_or("consul", |roots| &roots.trust_domain);
+        let destination = Destination { service: &service, dc: &dc, subset: &subset };
+        socket.write_all(&destination.client_hello(trust_domain)?).await?;
     } else {
         socket.shutdown().await?;
     }

@@ -4,7 +4,7 @@
 //! begin with a status line, and the proxy needs no parser. A request without a response has failed if the server
 //! closes the connection, and is cancelled if the client does.
 //!
-//! Other protocols and TLS are not recognised: their connection counts as one request. Of pipelined requests, only the
+//! Other protocols and TLS are not recognised: their connection counts as one request, unless it carries no data. Of pipelined requests, only the
 //! first one counts.
 
 use std::{
@@ -69,8 +69,8 @@ impl<'a, S> ResponseCounter<'a, S> {
     fn observe_received(&mut self, arrived: &[u8]) {
         let since = match self.phase {
             Phase::Waiting(since) => since,
-            Phase::New => return self.finish(Outcome::Connected),
-            Phase::Idle | Phase::Done => return,
+            Phase::New if !arrived.is_empty() => return self.finish(Outcome::Connected),
+            Phase::New | Phase::Idle | Phase::Done => return,
         };
         match status(arrived) {
             // The final response follows, except after an upgrade.
@@ -98,10 +98,8 @@ impl<'a, S> ResponseCounter<'a, S> {
 
 impl<S> Drop for ResponseCounter<'_, S> {
     fn drop(&mut self) {
-        match self.phase {
-            Phase::New => self.finish(Outcome::Connected),
-            Phase::Waiting(_) => self.finish(Outcome::Cancelled),
-            Phase::Idle | Phase::Done => {}
+        if matches!(self.phase, Phase::Waiting(_)) {
+            self.finish(Outcome::Cancelled);
         }
     }
 }

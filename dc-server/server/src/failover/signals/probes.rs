@@ -43,8 +43,9 @@ pub(super) fn probe(
     addresses.sort_by_cached_key(|(host, port)| rank(u64::from(*port), host));
     addresses.dedup();
     addresses.truncate(ADDRESSES_MAX);
-    let is_gateway = matches!(route, PathRoute::Mesh(GatewayMode::Local | GatewayMode::Remote));
-    PathProbe { path, addresses, is_gateway }
+    let ca = view.rules().mesh_ca().get();
+    let trust_domain = ca.map_or_else(|| "consul".into(), |ca| ca.bundle.trust_domain.clone());
+    PathProbe { path, addresses, is_gateway: route.has_gateway(), trust_domain }
 }
 
 pub(super) fn instances_lookup(service: &Text, connect: bool) -> CatalogLookup {

@@ -18,7 +18,9 @@ use api::{
         Answer, Consistency, Operation, RpcError, RpcRequest,
         mesh::{RequestCounts, TrafficReport},
         operation::FederationScope,
-        path_check::{PROBES_MAX, PathAssignment, PathCheckRequest, SCOPE_NAMES_MAX, ServicePath},
+        path_check::{
+            PROBES_MAX, PathAssignment, PathCheckRequest, PathOutcome, SCOPE_NAMES_MAX, ServicePath,
+        },
         signals::SignalRequest,
     },
 };
@@ -74,7 +76,7 @@ impl FailoverRequests {
     fn check_paths(
         &self,
         request: &RpcRequest,
-        PathCheckRequest { node, scope, translates_wan, results }: &PathCheckRequest,
+        PathCheckRequest { node, scope, translates_wan, probes_gateways, results }: &PathCheckRequest,
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
         if scope.services.len().max(scope.exclude.len()) > SCOPE_NAMES_MAX {
@@ -108,10 +110,13 @@ impl FailoverRequests {
                 untranslated.iter().flat_map(|(host, port)| host.bytes().chain(port.to_be_bytes()));
             (!sample(wan).is_empty()).then(|| hash(bytes))
         };
-        let assigned = table.assign(&node, addresses, now).into_iter();
-        assignment
-            .probes
-            .extend(assigned.map(|(path, route)| probes::probe(&view, path, route, wan)));
+        for (path, route) in table.assign(&node, addresses, now) {
+            if route.has_gateway() && !probes_gateways {
+                table.record(&node, &path, &PathOutcome::Skipped, now);
+            } else {
+                assignment.probes.push(probes::probe(&view, path, route, wan));
+            }
+        }
         self.context.federation_answer(1, &assignment)
     }
 

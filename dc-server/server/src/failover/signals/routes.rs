@@ -39,6 +39,12 @@ pub(super) enum PathRoute {
     Mesh(GatewayMode),
 }
 
+impl PathRoute {
+    pub(super) fn has_gateway(self) -> bool {
+        matches!(self, Self::Mesh(GatewayMode::Local | GatewayMode::Remote))
+    }
+}
+
 /// The routes of a path, each with a caller that uses it. A route without a caller is only assumed.
 pub(super) type PathRoutes = BTreeMap<PathRoute, Option<Text>>;
 

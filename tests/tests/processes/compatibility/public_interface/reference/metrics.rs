@@ -11,7 +11,9 @@ const CRATES: [&str; 4] = ["certs", "dc-server", "lan-agent", "wan-federation"];
 #[test]
 fn page_has_every_metric() {
     let mut rows = BTreeMap::new();
-    for path in CRATES.iter().flat_map(|dir| sources(&root().join(dir))) {
+    // The rest of `topology` only has an example of the macro.
+    let overflows = root().join("topology/src/overflow.rs");
+    for path in CRATES.iter().flat_map(|dir| sources(&root().join(dir))).chain([overflows]) {
         let source = fs::read_to_string(path).unwrap();
         for rest in source.split("series! {\n").skip(1) {
             rows.extend(declarations(rest.split("\n}").next().unwrap()));

@@ -274,6 +274,7 @@ impl Incident {
             node: node.as_str().into(),
             scope: ServiceScope { services, exclude: Vec::new() },
             translates_wan: false,
+            probes_gateways: true,
             results: self.results.remove(&node).unwrap_or_default(),
         };
         let answer =

@@ -135,7 +135,10 @@ impl PoolEvents {
     pub(super) fn fire(&mut self, now: Duration, event: UserEvent) -> Result<(), EventError> {
         // Encoding to memory cannot fail.
         let data = msgpack::encode(&event).unwrap_or_default();
-        let fired = self.gossip.fire(now, event.id, data.into()).map_err(|_| EventError::Busy)?;
+        let fired = self.gossip.fire(now, event.id, data.into()).map_err(|_| {
+            api::limits::exceeded("events_waiting");
+            EventError::Busy
+        })?;
         if let Some(event) = fired {
             self.relay(now, &event);
             self.add_to_log(event);
@@ -171,6 +174,7 @@ impl PoolEvents {
 
 #[cfg(test)]
 mod tests {
+    use host::metrics::MetricsRegistry;
     use topology::gossip::events::DATA_LEN_MAX;
     use uuid::Uuid;
 
@@ -190,5 +194,34 @@ mod tests {
         assert_eq!((event.written_len(), event.validate()), (SIZE_MAX, Ok(())));
         let data = msgpack::encode(&event).unwrap();
         assert!(data.len() <= DATA_LEN_MAX, "{}", data.len());
+    }
+
+    #[test]
+    fn a_flood_of_events_is_counted_and_leaves_room_for_the_newest() {
+        let now = Duration::from_secs(1);
+        let mut events = PoolEvents::new(SocketAddr::from(([127, 0, 0, 1], 8301)), 1, None, None);
+        let newest = 2 * RELAYED_MAX as u128;
+        let own = UserEvent {
+            id: Uuid::max(),
+            name: "deploy".into(),
+            payload: vec![7].into(),
+            node_filter: "".into(),
+            service_filter: "".into(),
+            tag_filter: "".into(),
+        };
+
+        let registry = MetricsRegistry::default();
+        metrics::with_local_recorder(&registry, || {
+            for number in 0..=newest {
+                let event = PoolEvent { id: Uuid::from_u128(number), ltime: 1, data: Bytes::new() };
+                assert!(events.gossip.relay(now, Duration::ZERO, event));
+            }
+            assert!(matches!(events.fire(now, own), Err(EventError::Busy)));
+        });
+
+        assert!(events.gossip.age(now, Uuid::from_u128(newest)).is_some());
+        let text = registry.prometheus();
+        assert!(text.contains(r#"overflows{table="recent_events"} 1025"#), "{text}");
+        assert!(text.contains(r#"exceeded{limit="events_waiting"} 1"#), "{text}");
     }
 }

@@ -41,7 +41,10 @@ use uuid::Uuid;
 pub use self::packet::DATA_LEN_MAX;
 use self::packet::{EventContent, EventPacket, EventRecord, IDS_MAX, KnownId, MAGIC, pack};
 use super::{MemberPresence, timers::jittered};
-use crate::backoff::{Backoff, RetryDelays};
+use crate::{
+    backoff::{Backoff, RetryDelays},
+    overflow::count_overflow,
+};
 
 /// Interval of push rounds.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
@@ -335,8 +338,11 @@ impl EventGossip {
     fn add(&mut self, now: Duration, born: Duration, event: PoolEvent) {
         self.clock = self.clock.max(event.ltime);
         self.seen.insert(event.id, born);
-        if self.recent.len() == RECENT_MAX {
-            self.recent.pop_front();
+        if self.recent.len() == RECENT_MAX
+            && let Some(evicted) = self.recent.pop_front()
+            && now.saturating_sub(evicted.born) < RECENT_TIME
+        {
+            count_overflow("recent_events");
         }
         self.recent.push_back(RecentEvent { event, born, rounds: 0 });
         self.next_push.get_or_insert(now.max(self.push_not_before));

@@ -442,6 +442,27 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_new_conflict_displaces_a_silent_one() {
+        let add = |members: &mut MemberList, port: u16| {
+            let addr = SocketAddr::from(([10, 0, 0, 1], port));
+            let profile = MemberProfile { addr, ..profile("dc1", 1, Some("other".to_owned())) };
+            let conflict = ClusterConflict { profile, holder: "own".to_owned(), since: SECOND };
+            members.add_cluster_conflict(conflict, Stamp::first(1))
+        };
+        let own = profile("dc1", 200, Some("own".to_owned()));
+        let me = MemberRecord { stamp: Stamp::first(1), profile: own };
+        let mut members = MemberList::new(PoolScope::Wan, SECOND * 100, me);
+        let junk = 0..2 * CLUSTER_CONFLICTS_MAX as u16;
+        assert_eq!(junk.filter(|port| add(&mut members, *port)).count(), CLUSTER_CONFLICTS_MAX);
+
+        // The review notices that none of the servers responds.
+        assert!(members.review_cluster_conflicts(SECOND).is_empty());
+        assert!(add(&mut members, 8302));
+        assert!(members.cluster_conflicts().any(|it| it.profile.addr.port() == 8302));
+        assert_eq!(members.cluster_conflicts().count(), CLUSTER_CONFLICTS_MAX);
+    }
+
     proptest! {
         #[test]
         fn a_name_has_one_cluster_while_its_servers_are_alive(steps in steps()) {

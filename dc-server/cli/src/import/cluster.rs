@@ -228,6 +228,7 @@ impl Cluster {
         path: &str,
         id_field: &str,
     ) -> anyhow::Result<Option<Vec<Value>>> {
+        self.forget_unlisted(kind, listed, id_field);
         let key = |json: &Value| (kind, text(json, id_field).to_owned());
         // The deletion of a policy changes how a token reads, but not its index.
         let is_outdated = |json: &&Value| {
@@ -248,6 +249,12 @@ impl Cluster {
         }
         let known = listed.iter().filter_map(|json| self.details.get(&key(json)));
         Ok(Some(known.map(|(_, record)| record.clone()).chain(legacy).collect()))
+    }
+
+    /// Forgets the details of deleted records. An import may follow Consul for weeks, and each login creates a token.
+    fn forget_unlisted(&mut self, kind: RecordKind, listed: &[Value], id_field: &str) {
+        let ids: BTreeSet<&str> = listed.iter().map(|json| text(json, id_field)).collect();
+        self.details.retain(|(other, id), _| *other != kind || ids.contains(id.as_str()));
     }
 
     /// Sends GET requests over all connections. The responses have the order of the paths.
@@ -338,5 +345,23 @@ mod tests {
         let mut causeway = routers(&["deleted", "kept"]);
         causeway.add_outdated(&routers(&["kept"]));
         assert_eq!(Vec::from_iter(causeway.records.keys()), ["service-router/deleted"]);
+    }
+
+    #[test]
+    fn details_end_with_their_records() {
+        let key = |kind: RecordKind, id: &str| (kind, id.to_owned());
+        let live = [key(RecordKind::Policy, "read"), key(RecordKind::Token, "web")];
+        let deleted = (0..100).map(|number| key(RecordKind::Token, &number.to_string()));
+        let details = deleted.chain(live.clone()).map(|key| (key, (Value::Null, Value::Null)));
+        let mut cluster = Cluster {
+            name: "Consul",
+            connections: Vec::new(),
+            details: details.collect(),
+            keys: KeyTree::default(),
+            lease: None,
+        };
+
+        cluster.forget_unlisted(RecordKind::Token, &[json!({ "AccessorID": "web" })], "AccessorID");
+        assert_eq!(Vec::from_iter(cluster.details.into_keys()), live);
     }
 }

@@ -323,3 +323,75 @@ async fn send(socket: &DatagramSocket, bytes: &[u8], to: datagrams::DatagramPeer
         debug!(to = %to.addr, %error, "could not send a DNS answer");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use api::rpc::{Answer, RpcError, RpcRequest, SendFuture};
+    use metrics::Gauge;
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        sync::watch,
+        time::timeout,
+    };
+
+    use super::*;
+    use crate::{
+        agent::fixture,
+        dns::settings::DnsSettings,
+        servers::{
+            rpc_client::{RpcClient, ServerControl},
+            server_status::ServerStatus,
+        },
+    };
+
+    /// The length, a header with the ID 7, and a question for the address of `example.`.
+    const QUESTION: &[u8] =
+        b"\x00\x19\x00\x07\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x07example\x00\x00\x01\x00\x01";
+
+    struct LeaderlessServers(watch::Sender<ServerStatus>);
+
+    impl RpcClient for LeaderlessServers {
+        fn call(&self, _: RpcRequest) -> SendFuture<Result<Answer, RpcError>> {
+            Box::pin(std::future::ready(Err(RpcError::NoLeader)))
+        }
+
+        fn server_status(&self) -> watch::Receiver<ServerStatus> {
+            self.0.subscribe()
+        }
+
+        fn server(&self) -> Option<&dyn ServerControl> {
+            None
+        }
+    }
+
+    #[tokio::test]
+    async fn silent_connections_do_not_block_questions() {
+        let status = watch::Sender::new(ServerStatus::initial(Instant::now()));
+        let rig = fixture::agent(Arc::new(LeaderlessServers(status)), |_| {});
+        let server = Arc::new(DnsServer {
+            resolver: Arc::new(DnsResolver::new(rig.agent.clone(), DnsSettings::default())),
+            metrics: DnsMetrics::resolve(),
+            waiting: TaskTracker::new(),
+            pipelined: Semaphore::new(WAITING_MAX),
+            connections: ConnectionLimiter::new(4, Gauge::noop()),
+            // All connections of this test come from one address.
+            per_client_max: usize::MAX,
+            stop: rig.stop.clone(),
+        });
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        tokio::spawn(server.serve_tcp(listener));
+
+        let mut silent = Vec::new();
+        for _ in 0..8 {
+            silent.push(TcpStream::connect(addr).await.unwrap());
+        }
+        let mut client = TcpStream::connect(addr).await.unwrap();
+        client.write_all(QUESTION).await.unwrap();
+
+        let _len = client.read_u16().await.unwrap();
+        assert_eq!(client.read_u16().await.unwrap(), 7);
+        let closed = timeout(IDLE_MAX / 2, silent[0].read(&mut [0])).await.unwrap();
+        assert_eq!(closed.unwrap(), 0, "the oldest connection is closed");
+    }
+}

@@ -1,8 +1,8 @@
 //! Idle connections, and limits on connections and requests.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use api::rpc::Blocking;
+use api::rpc::{Blocking, RpcError};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -189,4 +189,23 @@ async fn too_long_request_head_is_431() {
     assert_eq!(rig.client.get(&short).await.status, 200);
     let long = format!("/v1/kv/{}", "k".repeat(17 * 1024));
     assert_eq!(rig.client.get(&long).await.status, 431);
+}
+
+#[tokio::test]
+async fn a_repeated_failure_is_warned_about_once() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let writer = Arc::new(file.reopen().unwrap());
+    // With a single subscriber, another test's thread could disable the warning for all threads.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::default());
+    let subscriber = tracing_subscriber::fmt().with_writer(writer).finish();
+    let _default = tracing::subscriber::set_default(subscriber);
+
+    let failure = RpcError::Failed("the disk is full".to_owned());
+    let rig = HttpFixture::start(FakeRpcClient::answering(Err(failure)));
+    for _ in 0..3 {
+        assert_eq!(rig.client.get("/v1/kv/a").await.status, 500);
+    }
+
+    let logged = std::fs::read_to_string(file.path()).unwrap();
+    assert_eq!(logged.matches("request failed").count(), 1, "{logged}");
 }

@@ -112,7 +112,7 @@ pub fn prepare(
 
 /// Returns the command that writes a record, if there is enough room for it.
 fn set(definition: AclDefinition, new: bool, cx: WriteContext<'_>) -> Result<WriteOp, RpcError> {
-    cx.acl.check_capacity(&definition)?;
+    cx.acl.check_capacity(&definition).inspect_err(|_| api::limits::exceeded("acl_records"))?;
     Ok(WriteOp::AclSet { definition, new })
 }
 

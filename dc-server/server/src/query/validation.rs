@@ -51,15 +51,21 @@ pub fn check(operation: &Operation) -> Result<(), RpcError> {
 /// Rejects writes that exceed the limits of the state.
 pub fn check_room(state: &ReplicatedState, op: &WriteOp) -> Result<(), RpcError> {
     match op {
-        WriteOp::ConfigSet { definition, .. } => state.config_entries().check_capacity(definition),
-        WriteOp::ConfigReplicate(changes) => state.config_entries().check_capacity_for(changes),
-        WriteOp::QuerySet { id, definition: Some(definition), .. } => {
-            state.queries().check_capacity(id, definition)
+        WriteOp::ConfigSet { definition, .. } => {
+            count_if_full("config_entries", state.config_entries().check_capacity(definition))
         }
-        WriteOp::AclReplicate(changes) => state.acl().global().check_capacity_for(changes),
+        WriteOp::ConfigReplicate(changes) => {
+            count_if_full("config_entries", state.config_entries().check_capacity_for(changes))
+        }
+        WriteOp::QuerySet { id, definition: Some(definition), .. } => {
+            count_if_full("prepared_queries", state.queries().check_capacity(id, definition))
+        }
+        WriteOp::AclReplicate(changes) => {
+            count_if_full("acl_records", state.acl().global().check_capacity_for(changes))
+        }
         WriteOp::SessionCreate { definition, .. }
         | WriteOp::SessionCreateWithChecks { definition, .. } => {
-            state.sessions().check_capacity(definition)
+            count_if_full("sessions", state.sessions().check_capacity(definition))
         }
         WriteOp::Register(new) => {
             let node = &new.node.name;
@@ -83,6 +89,11 @@ pub fn check_room(state: &ReplicatedState, op: &WriteOp) -> Result<(), RpcError>
         }
         _ => Ok(()),
     }
+}
+
+/// Counts a write that a full table has rejected.
+fn count_if_full(limit: &str, capacity: Result<(), RpcError>) -> Result<(), RpcError> {
+    capacity.inspect_err(|_| api::limits::exceeded(limit))
 }
 
 /// Rejects services and checks, each with its node, if an instance has no room for its checks then. One that is
@@ -195,6 +206,23 @@ mod tests {
         ] {
             assert_eq!(check_room(&state, &op).is_ok(), is_accepted);
         }
+    }
+
+    #[test]
+    fn only_a_session_that_does_not_fit_is_counted() {
+        let create = |len: usize| {
+            let ttl_text = "0".repeat(len).as_str().into();
+            let definition = SessionDefinition { ttl_text, ..SessionDefinition::default() };
+            WriteOp::SessionCreate { id: "s1".into(), definition }
+        };
+        let empty = ReplicatedState::default();
+        let registry = host::metrics::MetricsRegistry::default();
+        metrics::with_local_recorder(&registry, || {
+            assert!(check_room(&empty, &create(2 * state::sessions::BYTES_MAX)).is_err());
+            assert!(check_room(&empty, &create(1)).is_ok());
+        });
+        let text = registry.prometheus();
+        assert!(text.contains(r#"exceeded{limit="sessions"} 1"#), "{text}");
     }
 
     #[test]

@@ -355,6 +355,13 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         let text = format!("its intermediate of the mesh CA expires in {} hours", life / 3_600_000);
         findings.push(Finding::new(Readiness::No, ReadinessRule::Certificate, name, &text));
     }
+    findings.extend(dependencies(facts, name, usage));
+    findings
+}
+
+/// Returns the findings about what the callers in the datacenter `name` use in the examined one.
+fn dependencies(facts: &ReadinessFacts<'_>, name: &str, usage: &UsageReport) -> Vec<Finding> {
+    let mut findings = Vec::new();
     for (kind, one, subject, what) in DEPENDENCIES {
         let is_used = |used: &&RemoteUse| used.dc == *facts.dc && used.kind == kind;
         let names: Vec<&Text> = usage.uses.iter().filter(is_used).map(|used| &used.name).collect();
@@ -364,7 +371,12 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
                     "{name} has used more {subject} in {} than its servers can remember",
                     facts.dc
                 );
-                findings.push(Finding::new(unknown, ReadinessRule::Dependency, subject, &text));
+                findings.push(Finding::new(
+                    Readiness::Unknown,
+                    ReadinessRule::Dependency,
+                    subject,
+                    &text,
+                ));
             }
             continue;
         }

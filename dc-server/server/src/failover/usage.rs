@@ -227,7 +227,7 @@ impl Usage {
     fn prune_lookups(&self, has_instances: impl Fn(&FoldedKey) -> bool) {
         let now = Instant::now();
         let is_over = |service: &FoldedKey, end: &Instant| *end <= now || !has_instances(service);
-        // A prepared query or a redirect may lead to other services than the one that the lookup is filed under.
+        // A service may be between two deployments, so its lookups stay while there is room.
         let is_crowded = self.lookups.lock().len() * LOOKUP_LEN_MIN * 4 >= LOOKUPS_LEN_MAX;
         self.lookups
             .lock()

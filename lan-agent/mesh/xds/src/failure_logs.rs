@@ -6,20 +6,15 @@
 //!
 //! Each worker thread of Envoy opens a stream with its first failure. If the agent is away, Envoy drops the entries.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Weak},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::acl::Secret;
-use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 use crate::{
     config::failure_log::{FailureLog, peer_of},
-    load_reports::Destination,
+    failure_table::{Destination, Failures},
     messages::{AccessLogCommon, StreamAccessLogsMessage, StreamAccessLogsResponse},
     proxies::{Proxies, ProxyClient},
     session::Responses,
@@ -30,34 +25,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Maximum number of destinations with failures in one report of a proxy: far more than a sidecar has.
 const DESTINATIONS_MAX: usize = 4096;
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Failures {
-    pub(crate) failed: u64,
-    pub(crate) cancelled: u64,
-}
-
-/// The failures of one proxy since its last load report.
-pub(crate) type ProxyFailures = Mutex<BTreeMap<Destination, Failures>>;
-
-/// The failures of each proxy, by its ID. They exist while the proxy sends load reports.
-#[derive(Default)]
-pub(crate) struct FailureTable(Mutex<BTreeMap<String, Weak<ProxyFailures>>>);
-
-impl FailureTable {
-    /// Counts the failures of a proxy for as long as the result exists. The two processes of a hot restart share it.
-    pub(crate) fn follow(&self, proxy: &str) -> Arc<ProxyFailures> {
-        let mut proxies = self.0.lock();
-        proxies.retain(|_, failures| failures.strong_count() > 0);
-        let failures = proxies.get(proxy).and_then(Weak::upgrade).unwrap_or_default();
-        proxies.insert(proxy.to_owned(), Arc::downgrade(&failures));
-        failures
-    }
-
-    fn get(&self, proxy: &str) -> Option<Arc<ProxyFailures>> {
-        self.0.lock().get(proxy)?.upgrade()
-    }
-}
 
 pub(crate) async fn serve(
     proxies: Arc<Proxies>,

@@ -21,6 +21,7 @@ mod config;
 mod delta;
 mod encoding;
 mod failure_logs;
+mod failure_table;
 mod gateway_probes;
 mod inputs;
 mod load_reports;

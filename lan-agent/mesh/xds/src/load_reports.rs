@@ -8,7 +8,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api::{
     acl::Secret,
-    catalog::Text,
     rpc::{
         Operation,
         mesh::{ReportCoverage, RequestCounts, Traffic, TrafficReport},
@@ -16,14 +15,13 @@ use api::{
 };
 use tokio::time::timeout;
 use tonic::{Status, Streaming};
-use topology::Datacenter;
 use tracing::debug;
 
 use crate::{
     bootstrap::FAILURE_LOGS_KEY,
-    config::{HTTP_SUB_ZONE, LOCAL_CLUSTER},
+    config::HTTP_SUB_ZONE,
     encoding::duration,
-    failure_logs::Failures,
+    failure_table::{Destination, Failures},
     messages::{ClusterStats, LoadStatsRequest, LoadStatsResponse, UpstreamLocalityStats},
     proxies::{Proxies, ProxyClient},
     session::{Responses, START_TIMEOUT, has_key},
@@ -31,25 +29,6 @@ use crate::{
 
 /// As for the built-in proxy.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Where a proxy sends requests.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Destination {
-    /// The service of a sidecar.
-    Local,
-    Upstream(Datacenter, Text),
-}
-
-impl Destination {
-    /// Returns `None` for traffic that is not reported: exposed paths, and endpoints without a service.
-    pub(crate) fn of(cluster: &str, service: &str, dc: &str) -> Option<Self> {
-        match cluster {
-            _ if service.is_empty() || cluster.starts_with("exposed_") => None,
-            LOCAL_CLUSTER => Some(Self::Local),
-            _ => Some(Self::Upstream(dc.parse().ok()?, service.into())),
-        }
-    }
-}
 
 pub(crate) async fn serve(
     proxies: Arc<Proxies>,

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::{
-    agent_source::AgentSource, failure_logs::FailureTable, gateway_probes::GatewayProbes,
+    agent_source::AgentSource, failure_table::FailureTable, gateway_probes::GatewayProbes,
     metrics::XdsMetrics,
 };
 

@@ -11,7 +11,7 @@ use super::*;
 use crate::failover::{
     fixture::dc,
     shares::tests::{sized, target},
-    signals::{error_table::ErrorTable, evidence::Reporter},
+    signals::{error_table::ErrorTable, evidence::Reporter, observer_series::SILENCE_MAX},
 };
 
 const PERIOD: Duration = Duration::from_secs(5);
@@ -33,6 +33,7 @@ struct Loop {
     table: ErrorTable,
     rng: SmallRng,
     now: Duration,
+    leader_since: Duration,
     changed_at: Duration,
     known: Option<ErrorMove>,
     note: Option<MoveNote>,
@@ -58,6 +59,7 @@ impl Loop {
             table: ErrorTable::default(),
             rng: SmallRng::seed_from_u64(seed),
             now: PERIOD,
+            leader_since: Duration::ZERO,
             changed_at: Duration::ZERO,
             known: None,
             note: None,
@@ -117,6 +119,11 @@ impl Loop {
         }
     }
 
+    fn change_leader(&mut self) {
+        self.table = ErrorTable::default();
+        self.leader_since = self.now;
+    }
+
     fn decide(&mut self) {
         let observers =
             |number| self.table.observers(&("api".into(), dc(number)), self.now).observers;
@@ -126,7 +133,8 @@ impl Loop {
             evidence: &[1, 2].map(|number| Evidence::new(&observers(number), &[])),
             source: 0,
             has_room: true,
-            is_unreported: !self.table.is_reported(&("api".into(), dc(1)), self.now),
+            is_unreported: self.now >= self.leader_since + SILENCE_MAX
+                && !(1..=2).any(|it| self.table.is_reported(&("api".into(), dc(it)), self.now)),
             unchanged_for: self.now - self.changed_at,
         };
         let (next, note) = next(self.known, &facts);
@@ -174,7 +182,7 @@ fn a_new_leader_ends_no_move_while_few_reports_keep_coming() {
     for seed in seeds::of(0..20) {
         let mut run = Loop::new(seed);
         run.run(5, DC1_FAILS);
-        run.table = ErrorTable::default();
+        run.change_leader();
         run.requests = 0.5;
         run.run(2000, &|_, dc, _| if dc == 0 { 1.0 } else { 0.0 });
         assert_eq!(run.steps, STEPS);
@@ -187,7 +195,7 @@ fn a_new_leader_ends_no_move_while_few_reports_keep_coming() {
 fn the_successes_of_another_team_do_not_end_a_move_under_a_new_leader() {
     let mut run = Loop::new(0);
     run.run(5, DC1_FAILS);
-    run.table = ErrorTable::default();
+    run.change_leader();
     run.callers = vec![Reporter::Token(9)];
     run.run(100, &|_, _, _| 0.0);
     assert_eq!(run.steps, STEPS);

@@ -306,7 +306,8 @@ impl Incident {
             ..Traffic::default()
         };
         let report = |service: &str, inbound, upstreams| {
-            let (node, proxy) = ("node".into(), "proxy".into());
+            let node = "node".into();
+            let proxy = "proxy".into();
             Operation::ReportTraffic(TrafficReport {
                 node,
                 proxy,

@@ -27,8 +27,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::state::SavedResult;
 
-/// Maximum file size. Services with all their metadata are much smaller.
-const FILE_LEN_MAX: u64 = 1024 * 1024;
+/// Maximum file size. The largest accepted registration has 4 MiB, and grows when it is saved with indentation.
+const FILE_LEN_MAX: u64 = 256 * 1024 * 1024;
 
 /// A directory for registrations of one type.
 pub struct RecordKind<T>(&'static str, PhantomData<T>);
@@ -158,6 +158,17 @@ mod tests {
     use api::catalog::CheckStatus;
 
     use super::*;
+
+    #[test]
+    fn the_largest_accepted_registration_is_restored() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RegistrationStore::open(dir.path()).unwrap();
+        let tags = vec!["t".repeat(4 * 1024 * 1024).into()];
+        let service = CatalogService { id: "web".into(), tags, ..CatalogService::default() };
+        let stored = StoredService { service, is_sidecar: false, token: Secret::new("t") };
+        store.save(&SERVICES, &"web".into(), &stored).unwrap();
+        assert_eq!(store.all(&SERVICES).len(), 1);
+    }
 
     #[test]
     fn registrations_are_restored_except_corrupt_files() {

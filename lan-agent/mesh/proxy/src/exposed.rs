@@ -66,8 +66,8 @@ impl ExposedPort {
         record.set(INSTANCE, &path.target);
         let timer = StreamTimer::new(Duration::ZERO, None, record);
         let request = Request::from_parts(head, Either::Left(timer.request(body)));
-        let mut awaited = AwaitedResponse::default();
-        let outcome = timer.limit(upstream.send(request, CONNECT_TIMEOUT, &mut awaited)).await;
+        let awaited = AwaitedResponse::default();
+        let outcome = timer.limit(upstream.send(request, CONNECT_TIMEOUT, &awaited)).await;
         let (mut response, lease) = outcome.map_err(|error| Rejection::of(service, &error))?;
         prepare_response(&mut response)?;
         Ok(response.map(|body| timer.response(body, lease).boxed()))

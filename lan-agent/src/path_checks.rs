@@ -152,13 +152,14 @@ impl PathProber {
 
 async fn connect(probe: &PathProbe, addr: SocketAddr) -> io::Result<()> {
     let mut stream = TcpStream::connect(addr).await?;
-    if !probe.is_gateway {
+    if probe.trust_domain.is_empty() {
         return Ok(());
     }
     let ServicePath { service, dc } = &probe.path;
     let destination = Destination { service, dc: dc.as_str(), subset: "" };
     stream.write_all(&destination.client_hello(&probe.trust_domain)?).await?;
-    let closed = |_| io::Error::other("the mesh gateway closed the connection");
+    let peer = if probe.is_gateway { "mesh gateway" } else { "proxy" };
+    let closed = |_| io::Error::other(format!("the {peer} closed the connection"));
     stream.read_u8().await.map(drop).map_err(closed)
 }
 
@@ -200,7 +201,7 @@ mod tests {
                 path,
                 addresses: addresses.collect(),
                 is_gateway,
-                trust_domain: "consul".into(),
+                trust_domain: if is_gateway { "consul" } else { "" }.into(),
             })
             .await
             .1
@@ -235,6 +236,18 @@ mod tests {
             let (outcome, ()) = tokio::join!(check(&prober, &addr, true), respond);
             assert_eq!(outcome == PathOutcome::Open, is_open, "{outcome:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_proxy_that_accepts_connections_but_answers_none_fails() {
+        let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let probe = PathProbe {
+            path: ServicePath { service: "web".into(), dc: "dc2".parse().unwrap() },
+            addresses: vec![("127.0.0.1".into(), frozen.local_addr().unwrap().port())],
+            is_gateway: false,
+            trust_domain: "consul".into(),
+        };
+        assert!(matches!(prober(&[]).check(probe).await.1, PathOutcome::Failed(_)));
     }
 
     #[test]

@@ -330,6 +330,19 @@ fn a_move_outlasts_a_restart_with_few_reports_and_ends_with_an_event_without_any
 }
 
 #[test]
+fn requests_that_pile_up_at_a_receiver_leave_the_readiness_unknown() {
+    for seed in seeds::of(0..1) {
+        let mut federation = Federation::start(seed, &["web"], ErrorResponse::Off);
+        assert_eq!(federation.readiness()["Ready"], "yes");
+        let waiting = Traffic { open_connections: 300, per_minute: 180, ..Traffic::default() };
+        federation.report(vec![(datacenter_name(1), "web".into(), waiting)]);
+        let readiness = federation.readiness();
+        assert_eq!(readiness["Ready"], "unknown");
+        assert_contains(&readiness, "have 300 open requests but answer none");
+    }
+}
+
+#[test]
 fn ending_all_moves_also_ends_those_that_wait_for_room() {
     for seed in seeds::of(0..1) {
         let mut federation = Federation::start(seed, &["api", "web"], ErrorResponse::Move);

@@ -348,15 +348,26 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
     let life = usage.certificate_life_ms.map(Duration::from_millis);
     if let Some(life) = life.filter(|life| *life < CERTIFICATE_LIFE_MIN) {
         let certificate = usage.expiring_authority.as_deref().unwrap_or("a server certificate");
-        let text = format!("{certificate} expires in {} hours", life.as_secs() / 3600);
+        let text = format!("{certificate} {}", describe_expiry(life));
         findings.push(Finding::new(Readiness::No, ReadinessRule::Certificate, name, &text));
     }
     if let Some(life) = usage.intermediate_life_ms {
-        let text = format!("its intermediate of the mesh CA expires in {} hours", life / 3_600_000);
+        let text = format!(
+            "its intermediate of the mesh CA {}",
+            describe_expiry(Duration::from_millis(life))
+        );
         findings.push(Finding::new(Readiness::No, ReadinessRule::Certificate, name, &text));
     }
     findings.extend(dependencies(facts, name, usage));
     findings
+}
+
+fn describe_expiry(life: Duration) -> String {
+    if life.is_zero() {
+        "has expired".to_owned()
+    } else {
+        format!("expires in {} hours", life.as_secs() / 3600)
+    }
 }
 
 /// Returns the findings about what the callers in the datacenter `name` use in the examined one.

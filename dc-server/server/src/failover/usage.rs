@@ -398,6 +398,8 @@ impl RemoteUse {
         };
         let key = |key: &str| used(UseKind::Key, key, "");
         let mut uses = match operation {
+            // Proxies only look for the mesh gateways of a datacenter while they use its instances.
+            Operation::Lookup(lookup) if lookup.selection.by_kind => Vec::new(),
             Operation::Lookup(lookup) => match &lookup.subject {
                 LookupSubject::Health { service, .. } | LookupSubject::Service(service) => {
                     vec![used(UseKind::Service, service, "")]

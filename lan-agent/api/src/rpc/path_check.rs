@@ -74,7 +74,8 @@ pub struct PathProbe {
     /// Whether the addresses belong to mesh gateways. A gateway accepts every connection, so the probe
     /// waits for the instance behind the gateway to begin a TLS handshake.
     pub is_gateway: bool,
-    /// The trust domain of the mesh, for the server name in that handshake.
+    /// The trust domain of the mesh, for the server name in a handshake; empty for a route without the mesh. Proxies get a
+    /// handshake, too, because the kernel accepts connections for a frozen one.
     #[serde(default)]
     pub trust_domain: Text,
 }

@@ -9,7 +9,10 @@ use answers::{
     forecast::{CallerReport, FailedPath, ServiceReport},
     readiness::Readiness,
 };
-use api::catalog::{Text, fold};
+use api::{
+    catalog::{Text, fold},
+    rpc::mesh::Traffic,
+};
 use topology::Datacenter;
 
 use super::{Finding, ReadinessFacts, ReadinessRule};
@@ -17,6 +20,12 @@ use crate::failover::{
     signals::evidence::{Evidence, ReceiverErrors},
     usage::requests::traffic_to,
 };
+
+/// From this many open requests on, a report without any response is no chance.
+const WAITING_MIN: u64 = 30;
+
+/// A service whose mean latency is below this does not live on long polls.
+const QUICK_LATENCY_MS: f64 = 1000.0;
 
 pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> BTreeSet<Finding> {
     let is_user =
@@ -44,9 +53,39 @@ pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> B
             if let Some(errors) = evidence.errors_beyond(&replaced) {
                 findings.insert(errors_finding(&service.service, &receiver.datacenter, errors));
             }
+            let target = (&receiver.service, &receiver.datacenter);
+            findings.extend(unanswered_requests(facts, callers, &service.service, target));
         }
     }
     findings
+}
+
+/// Returns a finding if requests pile up at a receiver and none ends, because its callers never give up. They may be long
+/// polls. So this only refuses a drain if the service reports it itself, and answers quickly in the examined datacenter.
+fn unanswered_requests(
+    facts: &ReadinessFacts<'_>,
+    callers: &Datacenter,
+    service: &Text,
+    (receiver, dc): (&Text, &Datacenter),
+) -> Option<Finding> {
+    let totals = |dc: &Datacenter| Some(&facts.usage.get(dc)?.as_ref().ok()?.traffic);
+    let inbound =
+        |dc: &Datacenter, service: &Text| Some(totals(dc)?.inbound.get(&fold(service))?.1);
+    let is_piling_up = |it: &Traffic| {
+        it.open_connections >= WAITING_MIN && it.per_minute > 0 && it.counts.is_empty()
+    };
+    let own = inbound(dc, receiver).filter(is_piling_up);
+    let sent =
+        || totals(callers)?.outbound.get(dc)?.get(&fold(receiver)).copied().filter(is_piling_up);
+    let waiting = own.or_else(sent)?.open_connections;
+
+    let usual_latency = inbound(facts.dc, service).and_then(|it| it.counts.latency_ms());
+    let is_confirmed = own.is_some() && usual_latency.is_some_and(|it| it < QUICK_LATENCY_MS);
+    let rule = if is_confirmed { ReadinessRule::Unconfirmed } else { ReadinessRule::Errors };
+    let text = format!(
+        "its instances in {dc} would take over, and have {waiting} open requests but answer none"
+    );
+    Some(Finding::new(Readiness::Unknown, rule, service, &text))
 }
 
 fn errors_finding(service: &str, dc: &Datacenter, errors: ReceiverErrors) -> Finding {

@@ -44,7 +44,12 @@ pub(super) fn probe(
     addresses.dedup();
     addresses.truncate(ADDRESSES_MAX);
     let ca = view.rules().mesh_ca().get();
-    let trust_domain = ca.map_or_else(|| "consul".into(), |ca| ca.bundle.trust_domain.clone());
+    let trust_domain = match route {
+        PathRoute::Instances => Text::default(),
+        PathRoute::Mesh(_) => {
+            ca.map_or_else(|| "consul".into(), |ca| ca.bundle.trust_domain.clone())
+        }
+    };
     PathProbe { path, addresses, is_gateway: route.has_gateway(), trust_domain }
 }
 

@@ -65,9 +65,6 @@ finds() { # N M: lookups in datacenter N return the instance of M
 query_finds() { # N QUERY M
   [ "$(python "$1" run "$2")" = "dc$3 of $2"$'\n'"dc$3 $net.10$3" ] && expect "$net.10$3 " "@$net.1$1" "$2.query.consul"
 }
-query_is_empty() { # N QUERY
-  [ "$(python "$1" run "$2" | wc -l)" = 1 ] && [ -z "$(ask "@$net.1$1" "$2.query.consul")" ]
-}
 
 test_failover() {
   for number in 1 2 3; do datacenter "$number"; done
@@ -106,7 +103,7 @@ test_failover() {
   end dc2-s dc2-c
   await "lookups fail over to dc3 when dc2 is lost" finds 1 3
   for query in near-q list-q; do await "$query skips the lost datacenter" query_finds 1 "$query" 3; done
-  await "a query without reachable targets is empty" query_is_empty 1 target-q
+  await "a query without reachable targets returns the last known instance" query_finds 1 target-q 2
   curl -fsS -X PUT "http://$net.11:8500/v1/agent/check/pass/up"
   await "lookups return to dc1" finds 1 1
   echo "py-consul, dig: lookups skip a lost datacenter and return to dc1 after the hold-down"

@@ -16,6 +16,7 @@ use api::{
     rpc::{Answer, Operation, RpcError, RpcRequest, operation::FederationScope},
 };
 use certs::expiry::ChainPosition;
+use state::{catalog::connect_group, view::CurrentState};
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 
@@ -29,6 +30,7 @@ use crate::{
         signals::requests::is_registered,
         survey::local_waits,
         usage::{RemoteUse, UsageReport, remote_uses::USES_MAX},
+        view::FederationView,
     },
     mesh::traffic::{self, ServiceTraffic},
 };
@@ -104,9 +106,7 @@ impl FailoverRequests {
             usage.traffic = self.traffic.totals(Instant::now());
             // Reports may name any service. They must not make this report too long to be sent.
             let view = self.failover.view();
-            usage.traffic.retain(view.home(), |service, dc| {
-                is_registered(&view, &(service.clone(), dc.clone()))
-            });
+            usage.traffic.retain(view.home(), |service, dc| takes_connections(&view, service, dc));
             usage.errors = self.suspect_observers();
             usage.dropped_errors = self.dropped_errors();
             usage.paths = Some(self.path_coverage());
@@ -234,6 +234,14 @@ impl FailoverRequests {
         };
         self.context.federation_answer(1, &Vec::from_iter(sessions_and_keys.iter().map(is_held)))
     }
+}
+
+/// Returns whether a service has instances or proxies in a datacenter. A proxy may be registered without its service.
+fn takes_connections(view: &FederationView, service: &Text, dc: &Datacenter) -> bool {
+    let has_proxy = |state: &CurrentState| {
+        state.catalog().instances_in(&connect_group(service)).next().is_some()
+    };
+    is_registered(view, &(service.clone(), dc.clone())) || view.state(dc).is_some_and(has_proxy)
 }
 
 fn has_ended(used: &RemoteUse, ended: &BTreeSet<Claim>) -> bool {

@@ -32,7 +32,7 @@ use crate::{
     overflow::count_overflow,
 };
 
-/// Maximum number of remembered rejections. A further one displaces the oldest, and those of clients
+/// Maximum number of remembered rejections. A new rejection displaces the oldest one. Rejected clients leave
 /// first, because only the rejection of a server can reveal an outdated copy.
 const REJECTIONS_MAX: usize = 256;
 

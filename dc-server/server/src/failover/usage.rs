@@ -223,7 +223,7 @@ impl Usage {
         self.version.fetch_add(removed as u64, Relaxed);
     }
 
-    /// Forgets the lookups that have expired, and those of services without instances.
+    /// Forgets expired lookups. If the table is getting full, also forgets the lookups of services without instances.
     fn prune_lookups(&self, has_instances: impl Fn(&FoldedKey) -> bool) {
         let now = Instant::now();
         let is_over = |service: &FoldedKey, end: &Instant| *end <= now || !has_instances(service);

@@ -20,7 +20,7 @@ use crate::mesh::{
     proxies::fixture::{at, serve},
 };
 
-/// The names are those of the services.
+/// Each case is a service with the same name.
 const CASES: [Case; 14] = [
     Case::http("closed", Behavior::ClosedSidecar, Expected::CallersFail),
     Case::http("refused", Behavior::Refuse, Expected::CallersFail),

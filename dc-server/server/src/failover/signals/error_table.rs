@@ -223,7 +223,7 @@ impl ErrorTable {
         self.ranking().iter().take(TARGETS_MAX).map(|(key, _)| key)
     }
 
-    /// Returns those of [`Self::suspects`] whose errors are current.
+    /// Returns the targets from [`Self::suspects`] whose errors are current.
     pub(super) fn failing(&mut self) -> impl Iterator<Item = &LimitKey> {
         let examined = self.ranking().iter().take(TARGETS_MAX);
         examined.take_while(|(_, suspicion)| *suspicion != Suspicion::Past).map(|(key, _)| key)

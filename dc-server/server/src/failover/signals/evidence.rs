@@ -154,10 +154,10 @@ impl Evidence {
         evidence
     }
 
-    /// Returns the errors of this target if they are clearly worse than those of the target that it would replace.
+    /// Returns the errors of this target if its error rate is clearly worse than the rate of the `replaced` target.
     ///
-    /// Each observer is compared with its own reports about the `replaced` target, or else with those of the service. And
-    /// reports of success outvote nobody. So whatever a caller reports, it can only excuse the errors that it sees itself.
+    /// Each observer is compared with its own reports about the `replaced` target, or else with the service's reports.
+    /// Reports of success never outweigh reports of errors. So whatever a caller reports, it can only excuse the errors that it sees itself.
     pub fn errors_beyond(&self, replaced: &Self) -> Option<ReceiverErrors> {
         let is_worse = |observer: &&Observer| {
             is_clearly_worse(

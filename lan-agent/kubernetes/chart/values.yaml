@@ -30,6 +30,18 @@ acl:
 # `gossip` from `causeway keygen`, and UUIDs in `server`, `controller`, `dns` and `metrics`.
 credentialsSecret: ""
 
+# Lets the servers test the connections to the instances in other datacenters (docs/failover/callers.md). Failover avoids a
+# path that fails, so network policies must admit the servers. List services without TCP in server.config.path_checks.exclude.
+pathChecks: false
+
+# For all pods of the chart.
+pods:
+  priorityClassName: ""
+  labels: {}
+  annotations: {}
+  # Leaves the IDs of the user and the groups to the platform, as OpenShift requires. Default: 100 and 1000.
+  platformUser: false
+
 server:
   # 3 or 5.
   replicas: 3
@@ -68,6 +80,8 @@ controller:
   allowedNetworks: []
   # The namespaces whose Services may take part. Empty: all.
   namespaces: []
+  # Gives all Services back to their pods. Set this before you remove Causeway with a tool that runs no hooks.
+  releaseServices: false
   replicas: 2
   resources:
     requests: { cpu: 100m, memory: 64Mi }

@@ -16,6 +16,13 @@ groups:
         annotations:
           summary: "The controller in DATACENTER cannot read the catalog"
 
+      - alert: CausewayControllerUnconfirmed
+        expr: causeway_controller_confirmed{datacenter="DATACENTER"} == 0 and causeway_controller_leader == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The controller in DATACENTER cannot renew its lease: other clusters avoid its pods, and its Services do not drain"
+
       - alert: CausewayControllerWarnings
         expr: causeway_controller_warnings{datacenter="DATACENTER"} > 0
         for: 5m

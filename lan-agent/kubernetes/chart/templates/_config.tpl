@@ -15,6 +15,9 @@ retry_interval_wan: 5s
 translate_wan_addrs: true
 # The controller holds one connection for each port of each Service.
 limits: { http_max_conns_per_client: 20000 }
+{{- if .Values.pathChecks }}
+path_checks: { enabled: true, networks: {{ toJson .Values.controller.allowedNetworks }} }
+{{- end }}
 {{- with .Values.gateway.addresses }}
 federation: { gateways: {{ toJson . }} }
 {{- end }}
@@ -49,6 +52,9 @@ address: {{ include "causeway.scheme" . }}://{{ .Release.Name }}.{{ include "cau
 lease: {{ .Release.Name }}-controller
 allowedNetworks: {{ toJson .Values.controller.allowedNetworks }}
 namespaces: {{ toJson .Values.controller.namespaces }}
+{{- if .Values.controller.releaseServices }}
+releaseServices: true
+{{- end }}
 {{- if .Values.tls.certificateSecret }}
 caFile: /config/ca.crt
 {{- end }}
@@ -64,6 +70,7 @@ tokens:
     node_prefix "" { policy = "read" }
     {{- if not (has "" .Values.acl.servicePrefixes) }}
     service_prefix "" { policy = "read" }
+    service_prefix "kubernetes-{{ .Values.datacenter }}-" { policy = "write" }
     {{- end }}
     {{- range .Values.acl.servicePrefixes }}
     service_prefix {{ quote . }} { policy = "write" }

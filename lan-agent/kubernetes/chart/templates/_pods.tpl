@@ -21,15 +21,28 @@ labels: {{ include "causeway.labels" . }}
 {{- define "causeway.scheme" }}{{ if .Values.tls.certificateSecret }}https{{ else }}http{{ end }}{{ end }}
 {{- define "causeway.port" }}{{ if .Values.tls.certificateSecret }}8501{{ else }}8500{{ end }}{{ end }}
 
+{{/* Takes the root context, and the chart's own labels and annotations of the pod, which take precedence. */}}
+{{- define "causeway.podMetadata" -}}
+{{- $pods := (first .).Values.pods | default dict -}}
+labels: {{ merge (index . 1) ($pods.labels | default dict) | toJson }}
+annotations: {{ merge (index . 2) ($pods.annotations | default dict) | toJson }}
+{{- end }}
+
 {{- define "causeway.pod" -}}
 {{- $values := (first .).Values -}}
 {{- $component := get $values (last .) -}}
+{{- $pods := $values.pods | default dict -}}
 enableServiceLinks: false
+{{- with $pods.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 securityContext:
   runAsNonRoot: true
+  {{- if not $pods.platformUser }}
   runAsUser: 100
   runAsGroup: 1000
   fsGroup: 1000
+  {{- end }}
   # Otherwise each start would make the private files of a server readable for the group.
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: { type: RuntimeDefault }

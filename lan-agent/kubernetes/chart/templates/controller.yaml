@@ -15,9 +15,8 @@ spec:
   replicas: {{ .Values.controller.replicas }}
   selector: { matchLabels: {{ include "causeway.labels" $controller }} }
   template:
-    metadata:
-      labels: {{ include "causeway.labels" $controller }}
-      annotations: { checksum/config: {{ sha256sum $config | quote }} }
+    {{- $annotations := dict "checksum/config" (sha256sum $config) }}
+    metadata: {{- include "causeway.podMetadata" (list . (include "causeway.labels" $controller | fromJson) $annotations) | nindent 6 }}
     spec: {{- include "causeway.pod" $controller | nindent 6 }}
       serviceAccountName: {{ .Release.Name }}-controller
       containers:
@@ -25,10 +24,6 @@ spec:
           {{- include "causeway.controllerContainer" . | nindent 10 }}
           args: [run, /config/controller.json, $(POD), $(POD_IP)]
           ports: [{ name: metrics, containerPort: 9500 }]
-          readinessProbe: { httpGet: { path: /metrics, port: metrics }, periodSeconds: 5, timeoutSeconds: 5 }
+          readinessProbe: { httpGet: { path: /ready, port: metrics }, periodSeconds: 5, timeoutSeconds: 5 }
           livenessProbe: { httpGet: { path: /metrics, port: metrics }, timeoutSeconds: 10 }
       {{- include "causeway.controllerVolumes" $controller | nindent 6 }}
----
-apiVersion: coordination.k8s.io/v1
-kind: Lease
-metadata: {{- include "causeway.metadata" $controller | nindent 2 }}

@@ -31,8 +31,7 @@ spec:
   minReadySeconds: 5
   selector: { matchLabels: {{ include "causeway.labels" $gateway }} }
   template:
-    metadata:
-      labels: {{ include "causeway.labels" $gateway }}
+    metadata: {{- include "causeway.podMetadata" (list . (include "causeway.labels" $gateway | fromJson) dict) | nindent 6 }}
     spec: {{- include "causeway.pod" $gateway | nindent 6 }}
       automountServiceAccountToken: false
       containers:

@@ -34,7 +34,9 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {{- include "causeway.metadata" (list . "controller") | nindent 2 }}
 rules:
-  - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}-controller], verbs: [get, update] }
+  - { apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [{{ $name }}-controller], verbs: [get, create, patch, update] }
+  # The ConfigMap owns the Lease.
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-controller], verbs: [get] }
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -1,11 +1,4 @@
 {{- $server := list . "server" }}
-{{- $secrets := dict "encrypt" "$(GOSSIP_SECRET)" }}
-{{- $createsManagementToken := and .Values.acl.managementSecret (eq .Values.datacenter .Values.primaryDatacenter) }}
-{{- if .Values.acl.managementSecret }}
-{{- $tokens := dict "agent" "$(SERVER_SECRET)" "dns" "$(DNS_SECRET)" }}
-{{- if $createsManagementToken }}{{ $_ := set $tokens "initial_management" "$(MANAGEMENT_SECRET)" }}{{ end }}
-{{- $_ := set $secrets "acl" (dict "tokens" $tokens) }}
-{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "causeway.metadata" $server | nindent 2 }}
@@ -50,11 +43,8 @@ spec:
   minReadySeconds: 15
   selector: { matchLabels: {{ include "causeway.labels" $server }} }
   template:
-    metadata:
-      labels: {{ include "causeway.labels" $server }}
-      annotations:
-        checksum/config: {{ include "causeway.serverConfig" . | sha256sum | quote }}
-        kubectl.kubernetes.io/default-container: server
+    {{- $annotations := dict "checksum/config" (include "causeway.serverConfig" . | sha256sum) "kubectl.kubernetes.io/default-container" "server" }}
+    metadata: {{- include "causeway.podMetadata" (list . (include "causeway.labels" $server | fromJson) $annotations) | nindent 6 }}
     spec: {{- include "causeway.pod" $server | nindent 6 }}
       automountServiceAccountToken: {{ .Values.server.sites }}
       {{- if .Values.server.sites }}
@@ -66,29 +56,26 @@ spec:
           maxSkew: 1
           whenUnsatisfiable: DoNotSchedule
           labelSelector: { matchLabels: {{ include "causeway.labels" $server }} }
+      {{- end }}
       initContainers:
+        - name: secrets
+          {{- include "causeway.container" (list . "causeway-controller") | nindent 10 }}
+          args: [write-secrets, /secrets, /settings/secrets.json]
+          resources: {{ toJson .Values.server.resources }}
+          volumeMounts: [{ name: secrets, mountPath: /secrets }, { name: settings, mountPath: /settings }]
+      {{- if .Values.server.sites }}
         - name: site
           {{- include "causeway.container" (list . "causeway-controller") | nindent 10 }}
-          args: [write-site, $(NODE), {{ quote .Values.server.zoneLabel }}, /site/site.json]
+          args: [write-site, $(NODE), {{ quote .Values.server.zoneLabel }}, /settings/site.json]
           env: [{ name: NODE, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }]
           resources: {{ toJson .Values.server.resources }}
-          volumeMounts: [{ name: site, mountPath: /site }]
+          volumeMounts: [{ name: settings, mountPath: /settings }]
       {{- end }}
       containers:
         - name: server
           {{- include "causeway.container" (list . "causeway") | nindent 10 }}
-          args: [agent, -bind=$(POD_IP), -config-dir=/site]
-          env:
-            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
-            {{- range list "gossip" "server" "dns" }}
-            - name: {{ upper . }}_SECRET
-              valueFrom: { secretKeyRef: { name: {{ include "causeway.credentials" $ }}, key: {{ . }} } }
-            {{- end }}
-            {{- if $createsManagementToken }}
-            - name: MANAGEMENT_SECRET
-              valueFrom: { secretKeyRef: { name: {{ quote .Values.acl.managementSecret }}, key: token } }
-            {{- end }}
-            - { name: CONSUL_LOCAL_CONFIG, value: {{ toJson $secrets | quote }} }
+          args: [agent, -bind=$(POD_IP), -config-dir=/settings]
+          env: [{ name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }]
           ports: [{ name: api, containerPort: {{ include "causeway.port" . }} }]
           # Only the start waits for a leader. Later, a server without one still answers DNS and stale lookups.
           startupProbe:
@@ -106,11 +93,27 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /consul/data }
             - { name: config, mountPath: /consul/config }
-            - { name: site, mountPath: /site, readOnly: true }
+            - { name: settings, mountPath: /settings, readOnly: true }
             - { name: tls, mountPath: /tls }
       volumes:
         - { name: config, configMap: { name: {{ .Release.Name }}-server } }
-        - { name: site, emptyDir: {} }
+        - { name: settings, emptyDir: { medium: Memory } }
+        # Each file has the name of its setting.
+        - name: secrets
+          projected:
+            defaultMode: 0440
+            sources:
+              - secret:
+                  name: {{ include "causeway.credentials" . }}
+                  items:
+                    - { key: gossip, path: encrypt }
+                    {{- if .Values.acl.managementSecret }}
+                    - { key: server, path: acl.tokens.agent }
+                    - { key: dns, path: acl.tokens.dns }
+                    {{- end }}
+              {{- if and .Values.acl.managementSecret (eq .Values.datacenter .Values.primaryDatacenter) }}
+              - secret: { name: {{ quote .Values.acl.managementSecret }}, items: [{ key: token, path: acl.tokens.initial_management }] }
+              {{- end }}
         - name: tls
           projected:
             defaultMode: 0440

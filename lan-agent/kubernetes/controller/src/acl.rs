@@ -3,7 +3,7 @@
 //! The chart generates the secrets, so no program needs permission to write Secrets. What is up to date
 //! is not written again, and a token whose secret has been replaced is deleted.
 
-use std::{fs, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
 use serde::Deserialize;
 use serde_json::json;
@@ -11,13 +11,11 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::{
-    causeway::Causeway,
-    config::Config,
-    context::Backoff,
-    error::{Error, Result},
+    causeway::Causeway, config::Config, context::Backoff, error::Result, secrets::read_secret,
 };
 
-/// The servers may still have to start and to join the primary datacenter. Helm waits five minutes.
+/// The servers may still have to start and to join the primary datacenter. After this time, the Job
+/// shows the cause, and starts again.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(Deserialize)]
@@ -46,12 +44,11 @@ pub(crate) async fn set_up(causeway: &Causeway, config: &Config, secrets: &Path)
     let mut backoff = Backoff::default();
     for (purpose, rules) in &config.tokens {
         let name = format!("kubernetes-{}-{purpose}", config.rules.datacenter);
-        let path = secrets.join(purpose);
-        let secret = fs::read_to_string(&path).map_err(|error| Error::File(path, error))?;
+        let secret = read_secret(&secrets.join(purpose))?;
         loop {
             let attempt = async {
                 write_policy(causeway, &name, rules).await?;
-                write_token(causeway, &name, secret.trim()).await
+                write_token(causeway, &name, &secret).await
             };
             let result = attempt.await;
             backoff.record(&result);

@@ -11,8 +11,9 @@ use std::{
 use decisions::{
     export::{self, Catalog, Record},
     names,
+    objects::{Labels, nullable},
 };
-use serde::{Deserialize, de::IgnoredAny};
+use serde::Deserialize;
 use serde_json::json;
 use tokio::{
     sync::mpsc,
@@ -30,6 +31,9 @@ const INTERVAL: Duration = Duration::from_secs(30);
 /// A node needs an address, but all pods have their own.
 const NODE_ADDRESS: &str = "kubernetes.invalid";
 
+/// The metadata with which a node names its lease.
+const LEASE_META: &str = "causeway-lease";
+
 pub(crate) struct Snapshot {
     /// It contains all writes that had ended by this time.
     pub(crate) begun_at: Instant,
@@ -39,8 +43,14 @@ pub(crate) struct Snapshot {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct NodeServices {
-    node: Option<IgnoredAny>,
+    node: Option<Node>,
     services: Option<Vec<Record>>,
+}
+
+#[derive(Deserialize)]
+struct Node {
+    #[serde(rename = "Meta", default, deserialize_with = "nullable")]
+    meta: Labels,
 }
 
 pub(crate) async fn run(context: Arc<Context>, snapshots: mpsc::Sender<Snapshot>) {
@@ -67,11 +77,14 @@ async fn read(Context { causeway, rules, .. }: &Context) -> Result<Snapshot> {
     let node = names::catalog_node(&rules.datacenter);
     let found: NodeServices =
         causeway.get(&format!("/v1/catalog/node-services/{node}")).await?.value;
-    if found.node.is_none() {
-        causeway
-            .put("/v1/catalog/register", &json!({"Node": node, "Address": NODE_ADDRESS}))
-            .await?;
+
+    // The lease has the name of the node, so the permission for the node covers it.
+    let mut meta = found.node.map(|node| node.meta).unwrap_or_default();
+    if meta.insert(LEASE_META.into(), node.clone()).as_ref() != Some(&node) {
+        let registration = json!({"Node": node, "Address": NODE_ADDRESS, "NodeMeta": meta});
+        causeway.put("/v1/catalog/register", &registration).await?;
     }
+
     let checks = causeway.get(&format!("/v1/health/node/{node}")).await?.value;
     Ok(Snapshot { begun_at, catalog: export::catalog(found.services.unwrap_or_default(), checks) })
 }

@@ -1,9 +1,9 @@
 //! Requests to Causeway's HTTP API.
 //!
-//! They use the HTTP client of `kube`, which already pools connections and reloads the CA and the token.
+//! They use the HTTP client of `kube`, which already pools connections and reloads the CA.
 //! The crate `client` would add QUIC and gossip to this program.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use hyper::{Method, Request, Uri, http};
 use serde::de::DeserializeOwned;
@@ -13,14 +13,18 @@ use tokio::{sync::Semaphore, time::timeout};
 use crate::{
     config::Config,
     error::{Error, Result},
+    secrets::read_secret,
 };
 
 /// Longer than the servers wait for a leader (7 s), so that their explanation arrives.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The duration of a blocking query. It limits how long a server that vanishes silently goes unnoticed.
-const WAIT: Duration = Duration::from_secs(30);
+/// How long a blocking query may take beyond its duration. The servers add up to a sixteenth.
+const WAIT_MARGIN: Duration = Duration::from_secs(4);
+
+/// A renewal that takes longer should rather be repeated on another connection.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Concurrent requests that do not block, so that a start with many Services does not flood the servers.
 const REQUESTS_MAX: usize = 32;
@@ -30,13 +34,17 @@ const BACKGROUND_REQUESTS_MAX: usize = 2;
 
 pub(crate) struct Causeway {
     client: kube::Client,
+    token_file: Option<PathBuf>,
     permits: Semaphore,
     background_permits: Semaphore,
 }
 
-pub(crate) struct Indexed<T> {
+pub(crate) struct Reply<T> {
     pub(crate) value: T,
     pub(crate) index: u64,
+    /// The age of the oldest data in it.
+    pub(crate) age: Duration,
+    pub(crate) is_unconfirmed: bool,
 }
 
 impl Causeway {
@@ -47,18 +55,18 @@ impl Causeway {
         options.root_cert = Some(Vec::new());
         options.root_cert_file.clone_from(&config.ca_file);
         options.tls_server_name = Some(format!("server.{}.consul", config.rules.datacenter));
-        options.auth_info.token_file.clone_from(&config.token_file);
         options.connect_timeout = Some(CONNECT_TIMEOUT);
         options.default_retry = false;
         let client = options.try_into().map_err(Error::from_causeway)?;
         Ok(Self {
             client,
+            token_file: config.token_file.clone(),
             permits: Semaphore::new(REQUESTS_MAX),
             background_permits: Semaphore::new(BACKGROUND_REQUESTS_MAX),
         })
     }
 
-    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Indexed<T>> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<Reply<T>> {
         let _permit = self.permits.acquire().await;
         self.send(Method::GET, path, Vec::new(), TIMEOUT).await
     }
@@ -66,7 +74,7 @@ impl Causeway {
     pub(crate) async fn get_in_background<T: DeserializeOwned>(
         &self,
         path: &str,
-    ) -> Result<Indexed<T>> {
+    ) -> Result<Reply<T>> {
         let _permit = self.background_permits.acquire().await;
         self.send(Method::GET, path, Vec::new(), TIMEOUT).await
     }
@@ -76,9 +84,17 @@ impl Causeway {
         &self,
         path: &str,
         index: u64,
-    ) -> Result<Indexed<T>> {
-        let path = format!("{path}&stale&index={index}&wait={}s", WAIT.as_secs());
-        self.send(Method::GET, &path, Vec::new(), WAIT + TIMEOUT).await
+        wait: Duration,
+    ) -> Result<Reply<T>> {
+        let path = format!("{path}&stale&index={index}&wait={}s", wait.as_secs());
+        self.send(Method::GET, &path, Vec::new(), wait + WAIT_MARGIN).await
+    }
+
+    /// Renews a lease without queueing behind other requests.
+    pub(crate) async fn renew(&self, lease: &str) -> Result<()> {
+        let path = format!("/v1/catalog/lease/{lease}");
+        let is_named = self.send(Method::PUT, &path, Vec::new(), RENEWAL_TIMEOUT).await?.value;
+        if is_named { Ok(()) } else { Err(Error::NodeMissing) }
     }
 
     pub(crate) async fn put(&self, path: &str, body: &Value) -> Result<()> {
@@ -100,8 +116,13 @@ impl Causeway {
         path: &str,
         body: Vec<u8>,
         limit: Duration,
-    ) -> Result<Indexed<T>> {
-        let request = Request::builder().method(method).uri(path).body(body.into())?;
+    ) -> Result<Reply<T>> {
+        let mut request = Request::builder().method(method).uri(path);
+        if let Some(file) = &self.token_file {
+            request = request.header("x-consul-token", read_secret(file)?);
+        }
+        let request = request.body(body.into())?;
+
         let exchange = Box::pin(async {
             let (head, body) = self.client.send(request).await?.into_parts();
             Ok((head, body.collect_bytes().await?))
@@ -114,8 +135,14 @@ impl Causeway {
             let message = String::from_utf8_lossy(&body).trim().to_owned();
             return Err(Error::CausewayRejected { status: head.status, message });
         }
-        let index =
-            head.headers.get("x-consul-index").and_then(|it| it.to_str().ok()?.parse().ok());
-        Ok(Indexed { value: serde_json::from_slice(&body)?, index: index.unwrap_or(1) })
+
+        let header = |name| head.headers.get(name)?.to_str().ok();
+        let number = |name| header(name)?.parse::<u64>().ok();
+        Ok(Reply {
+            value: serde_json::from_slice(&body)?,
+            index: number("x-consul-index").unwrap_or(1),
+            age: Duration::from_millis(number("x-consul-lastcontact").unwrap_or(0)),
+            is_unconfirmed: header("x-causeway-unconfirmed") == Some("true"),
+        })
     }
 }

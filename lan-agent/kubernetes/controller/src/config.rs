@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use decisions::{cluster::Scope, import::ImportRules};
+use decisions::{admission::ImportRules, cluster::Scope};
 use serde::Deserialize;
 
 #[derive(Debug, Deserialize)]
@@ -12,20 +12,25 @@ pub(crate) struct Config {
     pub(crate) rules: ImportRules,
     /// The URL of the servers' HTTP API.
     pub(crate) address: String,
-    /// Both files are read again every minute.
+    /// Changes of both files take effect without a restart.
     pub(crate) ca_file: Option<PathBuf>,
-    pub(crate) token_file: Option<String>,
-    /// The name of the Lease, in the namespace of the pod.
+    pub(crate) token_file: Option<PathBuf>,
+    /// The name of the Lease and of the ConfigMap that owns it, in the namespace of the pod.
     pub(crate) lease: String,
     /// Empty for all namespaces.
     namespaces: Vec<String>,
+    /// Whether to give all Services back to their pods, for tools that cannot run the hook `uninstall`.
+    #[serde(default)]
+    release_services: bool,
     /// The ACL rules of each token that the chart sets up.
     pub(crate) tokens: BTreeMap<String, String>,
 }
 
 impl Config {
     pub(crate) fn scope(&self) -> Scope {
-        if self.namespaces.is_empty() {
+        if self.release_services {
+            Scope::Nothing
+        } else if self.namespaces.is_empty() {
             Scope::All
         } else {
             Scope::Namespaces(self.namespaces.clone())

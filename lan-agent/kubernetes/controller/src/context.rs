@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use decisions::import::ImportRules;
+use decisions::{admission::ImportRules, evidence::Confirmation};
+use tokio::{sync::watch, time::Instant};
 
 use crate::{
     causeway::Causeway, config::Config, error::Result, events::Events, kubernetes::Kubernetes,
@@ -15,12 +16,17 @@ const RETRY_MAX: Duration = Duration::from_secs(5);
 /// A restart of one server causes fewer failures in a row, and is not worth an Event for each Service.
 const PERSISTENT_FAILURES: u32 = 6;
 
+/// Data in an answer can be older than the controller, so its clock does not begin at zero.
+const START_TIME: Duration = Duration::from_secs(3600);
+
 pub(crate) struct Context {
     pub(crate) rules: ImportRules,
     pub(crate) causeway: Causeway,
     pub(crate) kubernetes: Kubernetes,
     pub(crate) events: Events,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) confirmation: watch::Sender<Confirmation>,
+    started: Instant,
 }
 
 /// Counts the failures in a row.
@@ -36,7 +42,14 @@ impl Context {
             kubernetes: Kubernetes::new(client.clone()),
             events: Events::start(client, pod, Arc::clone(&metrics)),
             metrics,
+            confirmation: watch::Sender::default(),
+            started: Instant::now(),
         }))
+    }
+
+    /// Returns the time as the decisions count it.
+    pub(crate) fn now(&self) -> Duration {
+        START_TIME + self.started.elapsed()
     }
 }
 

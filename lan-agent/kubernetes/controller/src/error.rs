@@ -16,6 +16,8 @@ pub(crate) enum Error {
     CausewayRejected { status: StatusCode, message: String },
     #[error("cannot reach the Causeway servers: {0}")]
     CausewayUnreachable(String),
+    #[error("the catalog has no node for this cluster yet")]
+    NodeMissing,
     #[error("no answer from {0} within {1:?}")]
     Timeout(&'static str, Duration),
     #[error("unexpected JSON: {0}")]
@@ -32,6 +34,12 @@ impl Error {
     /// Tells whether somebody else has changed the object since it was read.
     pub(crate) fn is_conflict(&self) -> bool {
         matches!(self, Self::KubernetesRejected { code: 409, .. })
+    }
+
+    /// Tells whether the Causeway servers have rejected a request for what it contains. It was not applied.
+    pub(crate) fn is_refusal(&self) -> bool {
+        matches!(self, Self::CausewayRejected { status, .. }
+            if status.is_client_error() && *status != StatusCode::TOO_MANY_REQUESTS)
     }
 
     pub(crate) fn from_kubernetes(error: kube::Error) -> Self {

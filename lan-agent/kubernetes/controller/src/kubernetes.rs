@@ -1,26 +1,20 @@
-//! Watches and writes Services, EndpointSlices and Nodes, in the compact form of `decisions::objects`.
-//!
-//! A watch that fails is repeated, and reports nothing until it has a complete list again.
+//! Reads and writes Services, EndpointSlices and Nodes, in the compact form of `decisions::objects`.
 
-use std::{collections::BTreeMap, future::ready, mem, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use decisions::{
-    cluster::Change,
-    names::CONTROLLER,
-    objects::{EndpointSlice, Labels, Node, Service},
+    names::{CONTROLLER, SHARES_ANNOTATION},
+    objects::{Labels, Node, Service},
     routing::Write,
 };
-use futures::{StreamExt, stream::BoxStream};
 use k8s_openapi::api::{core::v1 as core, discovery::v1 as discovery};
 use kube::{
     Api,
     api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams},
-    runtime::{WatchStreamExt, watcher},
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::{sync::Semaphore, time::timeout};
-use tracing::warn;
 
 use crate::error::{Error, Result};
 
@@ -37,13 +31,6 @@ pub(crate) struct Kubernetes {
     nodes: ApiResource,
 }
 
-/// Each stream begins with a list, and never ends.
-pub(crate) struct Watches {
-    pub(crate) services: BoxStream<'static, Change<Service>>,
-    pub(crate) slices: BoxStream<'static, Change<EndpointSlice>>,
-    pub(crate) nodes: BoxStream<'static, Change<Node>>,
-}
-
 impl Kubernetes {
     pub(crate) fn new(client: kube::Client) -> Self {
         Self {
@@ -55,12 +42,10 @@ impl Kubernetes {
         }
     }
 
-    pub(crate) fn watch_all(&self) -> Watches {
-        Watches {
-            services: self.watch(&self.services),
-            slices: self.watch(&self.slices),
-            nodes: self.watch(&self.nodes),
-        }
+    /// Returns the APIs for all Services, EndpointSlices and Nodes.
+    pub(crate) fn watched(&self) -> [Api<DynamicObject>; 3] {
+        [&self.services, &self.slices, &self.nodes]
+            .map(|resource| Api::all_with(self.client.clone(), resource))
     }
 
     pub(crate) async fn node(&self, name: &str) -> Result<Node> {
@@ -80,23 +65,14 @@ impl Kubernetes {
             Write::DeleteSlice(name) => self.delete(&self.slices, namespace, &name).await,
             Write::DeleteCompanion(name) => self.delete(&self.services, namespace, &name).await,
             Write::SetSelector(selector) => self.set_selector(service, &selector).await,
+            Write::SetShares(shares) => {
+                self.merge(
+                    service,
+                    json!({"metadata": {"annotations": {SHARES_ANNOTATION: shares}}}),
+                )
+                .await
+            }
         }
-    }
-
-    fn watch<T: DeserializeOwned + Send + 'static>(
-        &self,
-        resource: &ApiResource,
-    ) -> BoxStream<'static, Change<T>> {
-        let api = Api::all_with(self.client.clone(), resource);
-        let kind = resource.kind.clone();
-        let mut listed = Vec::new();
-        let events = watcher(api, watcher::Config::default()).default_backoff();
-        let changes = events.filter_map(move |event| {
-            let event = event.map_err(|error| Error::KubernetesUnreachable(error.to_string()));
-            let change = event.and_then(|event| to_change(event, &mut listed));
-            ready(change.inspect_err(|error| warn!(kind, %error, "watch failed")).ok().flatten())
-        });
-        changes.boxed()
     }
 
     fn api(&self, resource: &ApiResource, namespace: &str) -> Api<DynamicObject> {
@@ -125,22 +101,23 @@ impl Kubernetes {
         }
     }
 
-    /// Fails if the Service has changed. Unlike an apply, a merge patch cannot recreate a deleted one.
-    async fn set_selector(
-        &self,
-        Service { metadata, spec, .. }: &Service,
-        selector: &Labels,
-    ) -> Result<()> {
-        let names = spec.selector.keys().chain(selector.keys());
+    /// Fails if the Service has changed.
+    async fn set_selector(&self, service: &Service, selector: &Labels) -> Result<()> {
+        let names = service.spec.selector.keys().chain(selector.keys());
         let labels: BTreeMap<_, _> = names.map(|name| (name, selector.get(name))).collect();
-        let patch = Patch::Merge(json!({
-            "metadata": {"resourceVersion": metadata.resource_version},
+        let patch = json!({
+            "metadata": {"resourceVersion": service.metadata.resource_version},
             "spec": {"selector": labels},
-        }));
+        });
+        self.merge(service, patch).await
+    }
+
+    /// Unlike an apply, a merge patch cannot recreate a Service that has been deleted.
+    async fn merge(&self, Service { metadata, .. }: &Service, patch: Value) -> Result<()> {
         let options =
             PatchParams { field_manager: Some(CONTROLLER.into()), ..PatchParams::default() };
         let api = self.api(&self.services, &metadata.namespace);
-        request(api.patch(&metadata.name, &options, &patch)).await.map(drop)
+        request(api.patch(&metadata.name, &options, &Patch::Merge(patch))).await.map(drop)
     }
 }
 
@@ -151,20 +128,6 @@ pub(crate) async fn request<T>(call: impl Future<Output = kube::Result<T>>) -> R
     result.map_err(Error::from_kubernetes)
 }
 
-fn to_change<T: DeserializeOwned>(
-    event: watcher::Event<DynamicObject>,
-    listed: &mut Vec<T>,
-) -> Result<Option<Change<T>>> {
-    match event {
-        watcher::Event::Init => listed.clear(),
-        watcher::Event::InitApply(object) => listed.push(compact(object)?),
-        watcher::Event::InitDone => return Ok(Some(Change::Listed(mem::take(listed)))),
-        watcher::Event::Apply(object) => return Ok(Some(Change::Applied(compact(object)?))),
-        watcher::Event::Delete(object) => return Ok(Some(Change::Deleted(compact(object)?))),
-    }
-    Ok(None)
-}
-
-fn compact<T: DeserializeOwned>(object: DynamicObject) -> Result<T> {
+pub(crate) fn compact<T: DeserializeOwned>(object: DynamicObject) -> Result<T> {
     Ok(serde_json::from_value(serde_json::to_value(object)?)?)
 }

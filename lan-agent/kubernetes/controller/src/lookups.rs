@@ -1,31 +1,34 @@
 //! Follows the lookups of one Service with blocking queries. While a lookup fails, its last answer stays.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use decisions::{
-    import::{Answers, Entry},
+    answer::{Answers, Entry, Response},
+    evidence::ANSWER_INTERVAL,
     names,
     view::ServiceView,
 };
 use futures::future::join_all;
 use serde::de::IgnoredAny;
 use tokio::{
+    net::lookup_host,
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tracing::warn;
 
 use crate::{
-    causeway::Indexed,
+    causeway::Reply,
     context::{Backoff, Context},
 };
 
 /// Limits the rate of queries that return at once, as they do after a switch to another server.
 const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Servers that have just started may not know the other datacenters yet. An empty answer offers the
-/// callers nothing better, so it only replaces the last one when it has lasted this long.
-const EMPTY_ANSWER_DELAY: Duration = Duration::from_secs(20);
+/// The duration of a blocking query whose answer has only the local pods, and so needs no fresh evidence.
+const IDLE_WAIT: Duration = Duration::from_secs(30);
+
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The servers remember a lookup for an hour.
 const TAG_LOOKUP_INTERVAL: Duration = Duration::from_secs(600);
@@ -72,13 +75,11 @@ pub(crate) async fn follow_standby(
             all.retain(|name, _| names.contains(name));
             all.len() != before
         });
-        let mut is_settled = !view.rejects_takeover;
+        let mut is_settled = !view.is_blocked;
         for name in names {
             let path = format!("/v1/health/service/{name}?passing&standby&stale");
             match context.causeway.get_in_background::<Vec<Entry>>(&path).await {
-                Ok(Indexed { value, .. }) => {
-                    standby.send_if_modified(|all| all.insert(name, value.clone()) != Some(value));
-                }
+                Ok(reply) => record(context, &standby, &name, reply).await,
                 // `follow` reports servers that do not respond.
                 Err(_) => is_settled = false,
             }
@@ -99,38 +100,60 @@ async fn follow(
     let path = format!("/v1/health/service/{name}?passing");
     let mut warnings = context.events.warnings("LookupFailed");
     let mut backoff = Backoff::default();
-    let mut empty_since = None;
     // The leader gives the first answer, because a follower may not have the export yet.
     let mut result = context.causeway.get::<Vec<Entry>>(&path).await;
     loop {
         backoff.record(&result);
         let mut next_index = 0;
         match result {
-            Ok(Indexed { value, index }) => {
-                next_index = index;
+            Ok(reply) => {
+                next_index = reply.index;
                 warnings.set(view, None);
-                empty_since = value.is_empty().then(|| empty_since.unwrap_or_else(Instant::now));
-                if empty_since.is_none_or(|since| since.elapsed() >= EMPTY_ANSWER_DELAY) {
-                    answers.send_if_modified(|all| {
-                        all.insert(name.into(), value.clone()) != Some(value)
-                    });
-                } else if view.imported_slices().next().is_none() {
-                    // There is nothing to protect, and the other ports must not wait for this one.
-                    answers.send_modify(|all| _ = all.entry(name.into()).or_default());
-                }
+                record(context, answers, name, reply).await;
             }
             Err(error) => {
-                empty_since = None;
-                let note =
-                    format!("cannot look up {name}, so the traffic stays where it is: {error}");
+                let now = context.now();
+                answers.send_modify(|all| all.entry(name.into()).or_default().record_failure(now));
+                let note = format!("cannot look up {name}: {error}");
                 warnings.set(view, backoff.is_persistent().then_some(note));
                 backoff.wait().await;
             }
         }
+
+        let leads_away = answers
+            .borrow()
+            .get(name)
+            .is_some_and(|answer| answer.leads_away(&context.rules.datacenter, &view.key));
+        let wait = if leads_away { ANSWER_INTERVAL } else { IDLE_WAIT };
         let earliest = Instant::now() + QUERY_INTERVAL_MIN;
-        result = context.causeway.watch(&path, next_index).await;
+        result = context.causeway.watch(&path, next_index, wait).await;
         sleep_until(earliest).await;
     }
+}
+
+async fn record(
+    context: &Context,
+    answers: &watch::Sender<Answers>,
+    name: &str,
+    Reply { value, age, is_unconfirmed, .. }: Reply<Vec<Entry>>,
+) {
+    let now = context.now();
+    let response = Response { entries: value, is_unconfirmed, age };
+    let resolved = join_all(response.host_names().into_iter().map(resolve)).await;
+    let resolved = BTreeMap::from_iter(resolved.into_iter().flatten());
+    answers.send_modify(|all| {
+        all.entry(name.into()).or_default().record_response(response, resolved, now);
+    });
+}
+
+/// Returns the host with its addresses; `None` if DNS does not answer, or knows no address.
+async fn resolve(host: &str) -> Option<(String, Vec<IpAddr>)> {
+    // With the last dot, the name is not tried in all search domains of the cluster first.
+    let absolute = format!("{}.", host.trim_end_matches('.'));
+    let found = timeout(RESOLVE_TIMEOUT, lookup_host((absolute, 0))).await.ok()?.ok()?;
+    let mut ips = Vec::from_iter(found.map(|address| address.ip().to_canonical()));
+    ips.sort_unstable();
+    Some((host.to_owned(), ips))
 }
 
 /// Tells the servers that callers here depend on the local instances, by looking up a tag that only these

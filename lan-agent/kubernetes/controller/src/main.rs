@@ -18,19 +18,23 @@ mod lease;
 mod lookups;
 mod metrics;
 mod policies;
+mod renewal;
+mod secrets;
 mod supervisor;
+mod watches;
 mod worker;
 
-use std::{env, fs, path::Path, sync::Arc};
+use std::{env, fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
 use decisions::cluster::Scope;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
+    time::timeout,
 };
-use tracing::{Level, info};
+use tracing::{Level, info, warn};
 use tracing_subscriber::{filter::Targets, layer::SubscriberExt, util::SubscriberInitExt};
 
 use crate::{
@@ -44,11 +48,14 @@ const USAGE: &str = "Usage: causeway-controller COMMAND
   uninstall CONFIG POD           Stop the replicas, and give all Services back to their pods
   set-up-acls CONFIG DIRECTORY   Create the tokens whose secrets are in the directory
   write-site NODE LABEL FILE     Write a label of a node to a file, as the site of a server
+  write-secrets DIRECTORY FILE   Write the secrets in the directory to a file, as settings of a server
 
 The Helm chart runs these commands: see docs/start/kubernetes.md.";
 
 /// Threads for DNS. When a server restarts, thousands of lookups reconnect at once.
 const RESOLVER_THREADS_MAX: usize = 4;
+
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() -> Result<()> {
     // kube would log each failed request a second time, without saying which one.
@@ -68,6 +75,9 @@ async fn run_command() -> Result<()> {
             Ok(acl::set_up(&Causeway::new(&config)?, &config, Path::new(directory)).await?)
         }
         ["write-site", node, label, file] => write_site(node, label, file).await,
+        ["write-secrets", directory, file] => {
+            write_settings(file, &secrets::settings(Path::new(directory))?)
+        }
         ["-h" | "-help" | "--help"] => {
             println!("{USAGE}");
             Ok(())
@@ -91,24 +101,35 @@ async fn run(config: Config, pod: &str, address: &str) -> Result<()> {
     // Each lookup holds a connection, and some container runtimes start with a soft limit of 1,024.
     rlimit::increase_nofile_limit(u64::MAX).context("cannot raise the limit of open files")?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let client = connect()?;
-    let election = Election::new(client.clone(), &config.lease, pod);
-    let context = Context::start(&config, client, pod)?;
+    // The election has its own connections, so that it does not inherit one on which a watch has stalled.
+    let election = Election::new(connect()?, &config.lease, pod);
+    let context = Context::start(&config, connect()?, pod)?;
     let listener =
         TcpListener::bind((address, metrics::PORT)).await.context("cannot serve metrics")?;
     tokio::spawn(metrics::serve(listener, Arc::clone(&context.metrics)));
+
     let lead = async {
-        let acquired_at = election.acquire().await;
+        let acquired_at = election.acquire(&context.metrics.is_ready).await;
         info!("elected as leader");
         let mut supervisor = Supervisor::new(context, config.scope());
         tokio::select! {
-            () = election.hold(acquired_at) => {}
-            () = supervisor.run() => {}
+            () = election.hold(acquired_at) => "cannot renew it",
+            () = supervisor.run() => "cannot watch the cluster",
         }
     };
-    tokio::select! {
-        () = lead => bail!("lost the Lease {}; restarting as a candidate", config.lease),
-        _ = terminate.recv() => Ok(election.release().await?),
+    let failure = tokio::select! {
+        cause = lead => Some(cause),
+        _ = terminate.recv() => None,
+    };
+
+    // Nothing writes any more, so the other replica need not wait. If this fails, the Lease expires.
+    let released = timeout(RELEASE_TIMEOUT, election.release()).await;
+    if !matches!(released, Ok(Ok(()))) {
+        warn!("cannot release the Lease");
+    }
+    match failure {
+        Some(cause) => bail!("lost the Lease {}: {cause}; restarting as a candidate", config.lease),
+        None => Ok(()),
     }
 }
 
@@ -125,6 +146,9 @@ async fn write_site(node: &str, label: &str, file: &str) -> Result<()> {
         .metadata
         .label(label)
         .with_context(|| format!("{node} has no label {label}: check server.zoneLabel"))?;
-    let settings = json!({"site": site});
+    write_settings(file, &json!({"site": site}))
+}
+
+fn write_settings(file: &str, settings: &Value) -> Result<()> {
     fs::write(file, settings.to_string()).with_context(|| format!("cannot write {file}"))
 }

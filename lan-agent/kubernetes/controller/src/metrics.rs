@@ -1,17 +1,18 @@
-//! Serves the controller's metrics to Prometheus. The probes of the pod use the same page.
+//! Serves the controller's metrics to Prometheus, and its readiness to the kubelet.
 
 use std::{
     convert::Infallible,
     future::ready,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use hyper::{
-    Response,
+    Request, Response, StatusCode,
+    body::Incoming,
     header::{CONTENT_TYPE, HeaderValue},
     server::conn::http1,
     service::service_fn,
@@ -32,7 +33,10 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(crate) struct Metrics {
+    /// Whether this replica leads, or could take over.
+    pub(crate) is_ready: AtomicBool,
     pub(crate) leader: AtomicUsize,
+    pub(crate) confirmed: AtomicUsize,
     pub(crate) connected: AtomicUsize,
     pub(crate) services: AtomicUsize,
     pub(crate) importing: AtomicUsize,
@@ -40,10 +44,23 @@ pub(crate) struct Metrics {
 }
 
 impl Metrics {
+    fn answer(&self, request: &Request<Incoming>) -> Response<String> {
+        if request.uri().path() != "/ready" {
+            return self.page();
+        }
+        if self.is_ready.load(Relaxed) {
+            return Response::new("ready\n".into());
+        }
+        let mut failure = Response::new("cannot take part in the election: read the log\n".into());
+        *failure.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+        failure
+    }
+
     fn page(&self) -> Response<String> {
         let gauges = [
             ("leader", &self.leader, "1 if this replica leads and has listed the Services."),
             ("connected", &self.connected, "1 if the last read of the catalog has succeeded."),
+            ("confirmed", &self.confirmed, "1 while the lease on the exports is renewed."),
             ("services", &self.services, "Annotated Services."),
             ("importing", &self.importing, "Services with imported endpoints."),
             ("warnings", &self.warnings, "Problems that were reported as Events, and still exist."),
@@ -68,7 +85,8 @@ pub(crate) async fn serve(listener: TcpListener, metrics: Arc<Metrics>) {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let metrics = Arc::clone(&metrics);
-                let answer = service_fn(move |_| ready(Ok::<_, Infallible>(metrics.page())));
+                let answer =
+                    service_fn(move |request| ready(Ok::<_, Infallible>(metrics.answer(&request))));
                 let connection = http1::Builder::new()
                     .keep_alive(false)
                     .serve_connection(TokioIo::new(stream), answer);

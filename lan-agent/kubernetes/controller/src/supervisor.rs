@@ -1,7 +1,8 @@
 //! Owns the cache of the cluster, and gives each worker the current view of its Service.
 //!
 //! No worker starts before all objects have been listed, so a restart or an unreachable API server
-//! never makes a Service look deleted. Dropping the supervisor stops all writes.
+//! never makes a Service look deleted. Dropping the supervisor stops all writes, and the renewals of the
+//! lease on the exports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,13 +11,13 @@ use std::{
 };
 
 use decisions::{
-    cluster::{Cluster, Scope},
+    cluster::{Change, Cluster, Scope},
+    evidence::{self, ExportStatus, STEP_DOWN_AGE},
     names::ObjectKey,
     policy::{WantedPolicies, WantedPolicy},
     routing,
     view::{Mode, ServiceView},
 };
-use futures::StreamExt;
 use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
@@ -28,13 +29,17 @@ use crate::{
     catalog::{self, Snapshot},
     context::Context,
     error::{Error, Result},
-    kubernetes::Watches,
     policies::{self, PolicyWarnings},
+    renewal::Renewal,
+    watches::{Update, Watches},
     worker::{self, Input},
 };
 
-/// How often finished workers are stopped, and the metrics are updated.
+/// How often finished workers are stopped, the metrics are updated, and a renewal is considered.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a new leader waits for its first lists, which take many requests in a large cluster.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long an uninstallation waits for Kubernetes, and then for Causeway. Helm waits five minutes.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(200);
@@ -53,7 +58,7 @@ pub(crate) struct Supervisor {
 
 struct Worker {
     input: watch::Sender<Input>,
-    is_clean: watch::Receiver<bool>,
+    export: watch::Receiver<ExportStatus>,
 }
 
 struct Sources {
@@ -62,6 +67,15 @@ struct Sources {
     policy_sender: mpsc::Sender<PolicyWarnings>,
     policy_results: mpsc::Receiver<PolicyWarnings>,
     sweep: Interval,
+    renewal: Renewal,
+    /// When the Services, the slices and the nodes in the cache were last known to be up to date.
+    current_at: [Duration; 3],
+}
+
+impl Sources {
+    fn viewed_at(&self) -> Duration {
+        self.current_at.into_iter().fold(Duration::MAX, Duration::min)
+    }
 }
 
 impl Supervisor {
@@ -77,22 +91,27 @@ impl Supervisor {
         }
     }
 
+    /// Returns if this replica cannot see the cluster.
     pub(crate) async fn run(&mut self) {
-        let mut sources = self.start().await;
+        let Ok(mut sources) = timeout(START_TIMEOUT, self.start()).await else { return };
         self.context.metrics.leader.store(1, Relaxed);
-        self.run_until(&mut sources, |_| false).await;
+        let is_blind = |this: &Self, sources: &Sources| {
+            this.context.now() >= sources.viewed_at() + STEP_DOWN_AGE
+        };
+        self.run_until(&mut sources, is_blind).await;
     }
 
     /// Undoes everything. Broken Causeway servers must not prevent their own uninstallation, so only
     /// the part in Kubernetes has to succeed.
     pub(crate) async fn release_all(&mut self) -> Result<()> {
         let mut sources = self.start().await;
-        let released = self.run_until(&mut sources, |this| {
+        let released = self.run_until(&mut sources, |this, _| {
             this.workers.values().all(|worker| is_released(&worker.input.borrow().view))
         });
         timeout(RELEASE_TIMEOUT, released).await.map_err(|_| Error::NotReleased)?;
-        let deregistered = self.run_until(&mut sources, |this| {
-            this.policy_warnings.is_some() && this.workers.values().all(|it| *it.is_clean.borrow())
+        let deregistered = self.run_until(&mut sources, |this, _| {
+            this.policy_warnings.is_some()
+                && this.workers.values().all(|worker| worker.export.borrow().is_empty)
         });
         if timeout(DEREGISTER_TIMEOUT, deregistered).await.is_err() {
             warn!("instances or resolvers remain, because the Causeway servers do not respond");
@@ -101,17 +120,13 @@ impl Supervisor {
     }
 
     async fn start(&mut self) -> Sources {
-        let mut watches = self.context.kubernetes.watch_all();
-        let lists =
-            tokio::join!(watches.services.next(), watches.slices.next(), watches.nodes.next());
-        let (Some(services), Some(slices), Some(nodes)) = lists else {
-            unreachable!("watches never end")
-        };
-        self.cluster.update_services(services);
-        self.cluster.update_slices(slices);
-        self.cluster.update_nodes(nodes);
+        let mut watches = Watches::start(&self.context.kubernetes, &mut self.tasks);
+        self.cluster.update_services(first_list(&mut watches.services).await);
+        self.cluster.update_slices(first_list(&mut watches.slices).await);
+        self.cluster.update_nodes(first_list(&mut watches.nodes).await);
         self.refresh(self.cluster.served_keys());
         self.refresh(self.cluster.keys());
+
         let (snapshot_sender, snapshots) = mpsc::channel(1);
         let (policy_sender, policy_results) = mpsc::channel(1);
         self.tasks.spawn(catalog::run(Arc::clone(&self.context), snapshot_sender));
@@ -121,16 +136,19 @@ impl Supervisor {
             policy_sender,
             policy_results,
             sweep: interval(SWEEP_INTERVAL),
+            renewal: Renewal::new(Arc::clone(&self.context)),
+            current_at: [self.context.now(); 3],
         }
     }
 
-    async fn run_until(&mut self, sources: &mut Sources, is_done: fn(&Self) -> bool) {
-        let Watches { services, slices, nodes } = &mut sources.watches;
-        while !is_done(self) {
+    async fn run_until(&mut self, sources: &mut Sources, is_done: fn(&Self, &Sources) -> bool) {
+        while !is_done(self, sources) {
+            let Watches { services, slices, nodes } = &mut sources.watches;
+            let [services_at, slices_at, nodes_at] = &mut sources.current_at;
             let affected = tokio::select! {
-                Some(change) = services.next() => self.cluster.update_services(change),
-                Some(change) = slices.next() => self.cluster.update_slices(change),
-                Some(change) = nodes.next() => self.cluster.update_nodes(change),
+                Some(update) = services.recv() => self.apply(update, services_at, Cluster::update_services),
+                Some(update) = slices.recv() => self.apply(update, slices_at, Cluster::update_slices),
+                Some(update) = nodes.recv() => self.apply(update, nodes_at, Cluster::update_nodes),
                 Some(warnings) = sources.policy_results.recv() => {
                     let before = self.policy_warnings.replace(warnings.clone());
                     before.unwrap_or_default().into_keys().chain(warnings.into_keys()).collect()
@@ -141,11 +159,35 @@ impl Supervisor {
                 }
                 _ = sources.sweep.tick() => {
                     self.sweep();
+                    let may_renew = self.may_renew(sources.viewed_at());
+                    sources.renewal.advance(may_renew);
                     continue;
                 }
             };
             self.refresh(affected);
         }
+    }
+
+    /// Returns the Services whose view may have changed.
+    fn apply<T>(
+        &mut self,
+        update: Update<T>,
+        current_at: &mut Duration,
+        change_cache: fn(&mut Cluster, Change<T>) -> BTreeSet<ObjectKey>,
+    ) -> BTreeSet<ObjectKey> {
+        match update {
+            Update::Changed(change) => change_cache(&mut self.cluster, change),
+            Update::Current => {
+                *current_at = self.context.now();
+                BTreeSet::new()
+            }
+        }
+    }
+
+    /// Before the first snapshot, the catalog may have the pods of Services that no longer exist.
+    fn may_renew(&self, viewed_at: Duration) -> bool {
+        let exports = self.workers.values().map(|worker| *worker.export.borrow());
+        self.snapshot.is_some() && evidence::may_renew(viewed_at, exports, self.context.now())
     }
 
     fn handle_snapshot(
@@ -189,23 +231,31 @@ impl Supervisor {
                 worker.input.send_replace(input);
             } else if needs_worker(&input) {
                 let (input, receiver) = watch::channel(input);
-                let (sender, is_clean) = watch::channel(false);
+                let (sender, export) = watch::channel(ExportStatus::default());
                 self.tasks.spawn(worker::run(Arc::clone(&self.context), receiver, sender));
-                self.workers.insert(key, Worker { input, is_clean });
+                self.workers.insert(key, Worker { input, export });
             }
         }
     }
 
     fn sweep(&mut self) {
-        self.workers
-            .retain(|_, worker| needs_worker(&worker.input.borrow()) || !*worker.is_clean.borrow());
+        self.workers.retain(|_, worker| {
+            needs_worker(&worker.input.borrow()) || !worker.export.borrow().is_empty
+        });
         while self.tasks.try_join_next().is_some() {}
         let count = |counts: fn(&ServiceView) -> bool| {
             self.workers.values().filter(|worker| counts(&worker.input.borrow().view)).count()
         };
         let metrics = &self.context.metrics;
         metrics.services.store(count(|view| view.mode != Mode::Released), Relaxed);
-        metrics.importing.store(count(|view| view.imported_slices().next().is_some()), Relaxed);
+        metrics.importing.store(count(ServiceView::is_importing), Relaxed);
+    }
+}
+
+async fn first_list<T>(updates: &mut mpsc::Receiver<Update<T>>) -> Change<T> {
+    match updates.recv().await {
+        Some(Update::Changed(list)) => list,
+        Some(Update::Current) | None => unreachable!("a watch begins with a list, and never ends"),
     }
 }
 

@@ -3,23 +3,31 @@
 //! The parts run side by side. So imports continue while the catalog cannot be written, and a
 //! new Service gets its selector while the Causeway servers are down.
 
-use std::{collections::BTreeSet, mem, sync::Arc};
+use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
 
 use decisions::{
+    answer::Answers,
+    evidence::{Evidence, ExportOutcome, ExportStatus},
     export::{self, Instances},
-    import::{self, Answers, Import},
+    import::{self, Import},
     names::{self, ObjectKey},
-    routing,
+    routing::{self, Write},
     view::ServiceView,
 };
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use crate::{
     catalog::Snapshot,
     context::{Backoff, Context},
-    error::Result,
+    error::{Error, Result},
     lookups,
 };
+
+/// How often a Service with imports checks whether their evidence has become too old.
+const EVIDENCE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(crate) struct Input {
@@ -36,64 +44,77 @@ struct Registration {
     known_at: Option<Instant>,
 }
 
-/// Runs until the sender of the input is dropped. `is_clean` says whether the catalog is known to have
-/// no instances of the Service.
+/// What the routing of a Service follows.
+struct Observations {
+    input: watch::Receiver<Input>,
+    answers: watch::Receiver<Answers>,
+    standby: watch::Receiver<Answers>,
+    export: watch::Receiver<ExportStatus>,
+}
+
+/// Runs until the sender of the input is dropped.
 pub(crate) async fn run(
     context: Arc<Context>,
     input: watch::Receiver<Input>,
-    is_clean: watch::Sender<bool>,
+    status: watch::Sender<ExportStatus>,
 ) {
     let (exported_sender, exported) = watch::channel(Arc::default());
     let (answers_sender, answers) = watch::channel(Answers::new());
     let (standby_sender, standby) = watch::channel(Answers::new());
-    let (takeover_sender, rejects_takeover) = watch::channel(false);
+    let (blocked_sender, is_blocked) = watch::channel(false);
+    let observations =
+        Observations { input: input.clone(), answers, standby, export: status.subscribe() };
     tokio::select! {
-        () = export(&context, input.clone(), rejects_takeover, exported_sender, is_clean) => {}
+        () = export(&context, input, is_blocked, exported_sender, status) => {}
         () = lookups::run(&context, exported.clone(), answers_sender) => {}
         () = lookups::follow_standby(&context, exported, standby_sender) => {}
-        () = route(&context, input, answers, standby, takeover_sender) => {}
+        () = route(&context, observations, blocked_sender) => {}
     }
 }
 
 async fn export(
     context: &Context,
     mut input: watch::Receiver<Input>,
-    mut rejects_takeover: watch::Receiver<bool>,
+    mut is_blocked: watch::Receiver<bool>,
     exported: watch::Sender<Arc<ServiceView>>,
-    is_clean: watch::Sender<bool>,
+    status: watch::Sender<ExportStatus>,
 ) {
     let mut registration = Registration::default();
     let mut warnings = context.events.warnings("ExportFailed");
     let mut backoff = Backoff::default();
     loop {
         let Input { mut view, snapshot, .. } = input.borrow_and_update().clone();
-        if *rejects_takeover.borrow_and_update() {
-            Arc::make_mut(&mut view).rejects_takeover = true;
+        if *is_blocked.borrow_and_update() {
+            Arc::make_mut(&mut view).is_blocked = true;
         }
-        let wanted = snapshot.and_then(|snapshot| {
+        let wanted = snapshot.map(|snapshot| {
             registration.compare_with(&snapshot, &view.key);
             export::decide(&view, &context.rules.datacenter, &registration.instances)
         });
-        if let Some(wanted) = wanted {
-            is_clean.send_replace(false);
-            let is_new = registration.instances != wanted.instances
-                || exported.borrow().names() != view.names()
-                || exported.borrow().rejects_takeover != view.rejects_takeover;
-            let result = Box::pin(registration.update(context, wanted.instances)).await;
-            is_clean.send_replace(registration.instances.is_empty());
-            backoff.record(&result);
-            if result.is_ok() && is_new {
-                exported.send_replace(Arc::clone(&view));
+
+        match wanted {
+            Some(Some(wanted)) => {
+                let is_new = registration.instances != wanted.instances
+                    || exported.borrow().names() != view.names()
+                    || exported.borrow().is_blocked != view.is_blocked;
+                let written = registration.replace(context, &view.key, wanted.instances, &status);
+                let result = Box::pin(written).await;
+                backoff.record(&result);
+                if result.is_ok() && is_new {
+                    exported.send_replace(Arc::clone(&view));
+                }
+                let error = result.err().filter(|_| backoff.is_persistent());
+                let note = error.map(|error| format!("cannot register the pods: {error}"));
+                warnings.set(&view, note.or(wanted.warning));
             }
-            let error = result.err().filter(|_| backoff.is_persistent());
-            warnings.set(
-                &view,
-                error.map(|it| format!("cannot register the pods: {it}")).or(wanted.warning),
-            );
+            // The pods are unknown. Their instances stay, but the controller cannot vouch for them.
+            Some(None) => registration.report(context, &Instances::new(), &status),
+            None => {}
         }
+
         tokio::select! {
             changed = input.changed() => if changed.is_err() { return },
-            Ok(()) = rejects_takeover.changed() => {}
+            Ok(()) = is_blocked.changed() => {}
             () = backoff.wait() => {}
         }
     }
@@ -108,48 +129,96 @@ impl Registration {
         }
     }
 
-    async fn update(&mut self, context: &Context, wanted: Instances) -> Result<()> {
+    /// Registers the `wanted` instances. If the servers refuse them, no outdated instance may stay.
+    async fn replace(
+        &mut self,
+        context: &Context,
+        key: &ObjectKey,
+        wanted: Instances,
+        status: &watch::Sender<ExportStatus>,
+    ) -> Result<()> {
+        self.report(context, &wanted, status);
+        let result = self.update(context, &wanted).await;
+
+        let mut outcome =
+            if result.is_ok() { ExportOutcome::Written } else { ExportOutcome::Failed };
+        if result.as_ref().is_err_and(Error::is_refusal) {
+            let marker = export::after_refusal(key, &context.rules.datacenter);
+            // If the marker is refused too, the cause is the token, and so not this Service.
+            if self.update(context, &marker).await.is_ok() {
+                outcome = ExportOutcome::Refused;
+            }
+        }
+
+        status.send_modify(|status| status.record(outcome, context.now()));
+        if outcome == ExportOutcome::Refused {
+            self.report(context, &self.instances, status);
+        } else {
+            self.report(context, &wanted, status);
+        }
+        result
+    }
+
+    fn report(&self, context: &Context, wanted: &Instances, status: &watch::Sender<ExportStatus>) {
+        status.send_if_modified(|status| {
+            status.compare(&self.instances, wanted, context.now());
+            // Only the supervisor needs this part, and reads it every second.
+            false
+        });
+    }
+
+    async fn update(&mut self, context: &Context, wanted: &Instances) -> Result<()> {
         let node = names::catalog_node(&context.rules.datacenter);
-        for operations in export::transactions(&node, &self.instances, &wanted) {
+        let transactions = export::transactions(&node, &self.instances, wanted);
+        for (position, operations) in transactions.into_iter().enumerate() {
             let result = context.causeway.put("/v1/txn", &operations.into()).await;
+            if position == 0 && result.as_ref().is_err_and(Error::is_refusal) {
+                return result;
+            }
             self.known_at = Some(Instant::now());
             if result.is_err() {
-                self.instances = export::after_failure(&self.instances, &wanted);
+                self.instances = export::after_failure(&self.instances, wanted);
                 return result;
             }
         }
-        self.instances = wanted;
+        self.instances.clone_from(wanted);
         Ok(())
     }
 }
 
-async fn route(
-    context: &Context,
-    mut input: watch::Receiver<Input>,
-    mut answers: watch::Receiver<Answers>,
-    mut standby: watch::Receiver<Answers>,
-    rejects_takeover: watch::Sender<bool>,
-) {
-    let [mut settings, mut policy, mut rejections, mut failures] =
-        ["Misconfigured", "PolicyNotApplied", "InstanceRejected", "UpdateFailed"]
+async fn route(context: &Context, mut observed: Observations, is_blocked: watch::Sender<bool>) {
+    let [mut settings, mut policy, mut rejections, mut doubts, mut failures] =
+        ["Misconfigured", "PolicyNotApplied", "InstanceRejected", "KeptLocal", "UpdateFailed"]
             .map(|reason| context.events.warnings(reason));
+    let mut confirmation = context.confirmation.subscribe();
     let mut backoff = Backoff::default();
     let mut reported = BTreeSet::new();
     loop {
-        let Input { view, policy_warnings, .. } = input.borrow_and_update().clone();
-        let import = import::decide(&view, &answers.borrow_and_update(), &context.rules);
-        let result = Box::pin(write(context, &view, import.as_ref())).await;
+        let Input { view, policy_warnings, .. } = observed.input.borrow_and_update().clone();
+        let evidence = Evidence {
+            now: context.now(),
+            confirmation: *confirmation.borrow_and_update(),
+            export: *observed.export.borrow_and_update(),
+        };
+        let (import, mut outlook) = {
+            let answers = observed.answers.borrow_and_update();
+            let standby = observed.standby.borrow_and_update();
+            let import = import::decide(&view, &answers, &context.rules, evidence);
+            (import, import::outlook(&view, [&answers, &standby], &context.rules, evidence))
+        };
+
+        let result = Box::pin(write(context, &view, import.as_ref(), &backoff)).await;
         backoff.record(&result);
+        let blocks = outlook.is_blocked || backoff.is_persistent();
+        is_blocked.send_if_modified(|is_blocked| mem::replace(is_blocked, blocks) != blocks);
+
         settings.set(&view, view.warnings.clone());
         policy.set(&view, policy_warnings);
         if let Some(import) = import {
-            let mut outlook =
-                import::outlook(&view, &answers.borrow(), &standby.borrow(), &context.rules);
-            rejects_takeover.send_if_modified(|rejects| {
-                mem::replace(rejects, outlook.rejects_takeover) != outlook.rejects_takeover
-            });
-            outlook.warnings.extend(import.warnings);
-            rejections.set(&view, outlook.warnings.into_values());
+            outlook.rejections.extend(import.rejections);
+            rejections.set(&view, outlook.rejections.into_values());
+            let note = |doubt| format!("the ready local pods get all traffic, because {doubt}");
+            doubts.set(&view, import.doubt.map(note));
             if result.is_ok() && import.remote_datacenters != reported {
                 reported = import.remote_datacenters;
                 report_move(context, &view, &reported);
@@ -157,19 +226,36 @@ async fn route(
         }
         let error = result.err().filter(|_| backoff.is_persistent());
         failures.set(&view, error.map(|error| format!("cannot update the endpoints: {error}")));
+
         tokio::select! {
-            changed = input.changed() => if changed.is_err() { return },
-            Ok(()) = answers.changed() => {}
-            Ok(()) = standby.changed() => {}
+            changed = observed.input.changed() => if changed.is_err() { return },
+            Ok(()) = observed.answers.changed() => {}
+            Ok(()) = observed.standby.changed() => {}
+            Ok(()) = observed.export.changed() => {}
+            Ok(()) = confirmation.changed() => {}
+            () = sleep(EVIDENCE_INTERVAL), if view.is_importing() => {}
             () = backoff.wait() => {}
         }
     }
 }
 
-async fn write(context: &Context, view: &ServiceView, import: Option<&Import>) -> Result<()> {
+async fn write(
+    context: &Context,
+    view: &ServiceView,
+    import: Option<&Import>,
+    backoff: &Backoff,
+) -> Result<()> {
     let Some(service) = &view.service else { return Ok(()) };
     for write in routing::decide(view, import) {
-        context.kubernetes.write(service, write).await?;
+        let is_slice = matches!(write, Write::ApplySlice(_));
+        let Err(error) = context.kubernetes.write(service, write).await else { continue };
+
+        if let Some(import) = import.filter(|_| is_slice && backoff.is_persistent()) {
+            for write in routing::retreat(view, import) {
+                context.kubernetes.write(service, write).await?;
+            }
+        }
+        return Err(error);
     }
     Ok(())
 }

@@ -68,6 +68,8 @@ pub struct Cluster {
     service_of_slice: BTreeMap<ObjectKey, ObjectKey>,
     node_addresses: BTreeMap<String, String>,
     last_valid: BTreeMap<ObjectKey, Settings>,
+    /// The last selector that each Service has had. It stands in for an annotation with a typing error.
+    last_selectors: BTreeMap<ObjectKey, Labels>,
     name_owners: BTreeMap<String, ObjectKey>,
     owned_names: BTreeMap<ObjectKey, Vec<String>>,
     /// Services that have asked for a name of another namespace, with their annotations at that time.
@@ -175,10 +177,11 @@ impl Cluster {
             ..ServiceView::default()
         };
         self.decide_mode(&mut view);
-        if view.mode != Mode::Frozen {
+        if !matches!(view.mode, Mode::Frozen(_)) {
             self.claim(key, view.names());
         }
-        view.pod_slices = self.pod_slices(&view);
+
+        self.find_pods(&mut view);
         if view.active().is_some_and(|(_, settings)| settings.wan == Some(ServiceKind::NodePort)) {
             let endpoints = view.pod_slices.iter().flatten().flat_map(|slice| &slice.endpoints);
             let nodes = endpoints.filter_map(|it| self.node_addresses.get_key_value(&it.node_name));
@@ -190,19 +193,25 @@ impl Cluster {
     fn decide_mode(&mut self, view: &mut ServiceView) {
         let last_valid = self.last_valid.remove(&view.key);
         let earlier_claim = self.claimants.remove(&view.key);
+        let last_selector = self.last_selectors.remove(&view.key).unwrap_or_default();
         let service =
             view.service.clone().filter(|it| it.metadata.label(COMPANION_LABEL).is_none());
         let Some(service) = service else { return };
+        let present = Some(service.spec.selector.clone()).filter(|labels| !labels.is_empty());
+        let last_selector = present.unwrap_or(last_selector);
+        self.last_selectors.insert(view.key.clone(), last_selector.clone());
+
         let settings = Settings::parse(&service).unwrap_or_else(|error| {
             view.warnings.push(error.to_string());
-            if view.is_in_scope {
-                view.mode = Mode::Frozen;
-            }
+            let selector = settings::selector(&service).unwrap_or(last_selector);
+            view.mode =
+                if view.is_in_scope { Mode::Frozen(selector) } else { Mode::LocalOnly(selector) };
             last_valid.or_else(|| companions::last_valid(&service, view.local.as_ref()?))
         });
         let Some(settings) = settings else { return };
         self.last_valid.insert(view.key.clone(), settings.clone());
         view.warnings.extend(settings::warnings(&service));
+
         let unchanged_claim =
             earlier_claim.filter(|(annotations, _)| *annotations == settings.annotations);
         let conflict = self
@@ -210,9 +219,10 @@ impl Cluster {
             .or(unchanged_claim.map(|(_, conflict)| conflict));
         if conflict.is_some() && !self.are_names_restored && self.scope != Scope::Nothing {
             // The catalog may still show that the name belongs to this Service.
-            view.mode = Mode::Frozen;
+            view.mode = Mode::Frozen(settings.selector.unwrap_or(service.spec.selector.clone()));
             return;
         }
+
         let refusal = self.refusal(view, &settings).or(conflict.as_ref().map(NameConflict::advice));
         if let Some(conflict) = conflict.filter(|conflict| conflict.is_across_namespaces(&view.key))
         {
@@ -267,21 +277,22 @@ impl Cluster {
     }
 
     /// Kubernetes keeps at least one slice for a Service with a selector, even if no pod matches. So
-    /// without a slice, the pods are unknown.
-    fn pod_slices(&self, view: &ServiceView) -> Option<Vec<Arc<EndpointSlice>>> {
-        let service = view.service.as_deref()?;
-        let needs_local = view.active().is_some_and(|(_, settings)| settings.selector.is_some());
-        let local = view.local.as_deref().filter(|local| view.owns(local));
-        let source = match local {
-            Some(local) => local,
-            None if needs_local || service.is_detached() => return None,
-            None => service,
+    /// without a slice, the pods are unknown. Without `NAME-local`, which a quota may refuse, they are only
+    /// known while the Service is attached.
+    fn find_pods(&self, view: &mut ServiceView) {
+        let Some(service) = view.service.clone() else { return };
+        let listed_by = |source: &Service| {
+            let mut slices = Vec::from_iter(self.slices_of(&source.metadata.key()));
+            slices.retain(|slice| !slice.is_imported() && slice.address_type == service.family());
+            Some(slices).filter(|slices| !slices.is_empty())
         };
-        let slices: Vec<_> = self
-            .slices_of(&source.metadata.key())
-            .filter(|slice| !slice.is_imported() && slice.address_type == service.family())
-            .collect();
-        (!slices.is_empty() || source.spec.selector.is_empty()).then_some(slices)
+        let local = view.local.as_deref().filter(|local| view.owns(local)).and_then(listed_by);
+        view.has_local_slices = local.is_some();
+
+        let gets_selector = view.active().is_some_and(|(_, settings)| settings.selector.is_some());
+        let has_no_pods = service.spec.selector.is_empty() && !gets_selector;
+        let own = || listed_by(&service).or(has_no_pods.then(Vec::new));
+        view.pod_slices = local.or_else(|| own().filter(|_| !service.is_detached()));
     }
 
     fn slices_of(&self, key: &ObjectKey) -> impl Iterator<Item = Arc<EndpointSlice>> {

@@ -57,6 +57,7 @@ pub fn is_current(existing: &Service, wanted: &Service) -> bool {
         |name| existing.metadata.annotations.get(name) == wanted.metadata.annotations.get(name);
     existing.spec.kind == wanted.spec.kind
         && existing.spec.selector == wanted.spec.selector
+        && existing.spec.publish_not_ready_addresses == wanted.spec.publish_not_ready_addresses
         && ports(existing) == wanted.spec.ports
         && existing.metadata.owner_references == wanted.metadata.owner_references
         && [FINGERPRINT_ANNOTATION, LAST_VALID_ANNOTATION].into_iter().all(is_equal)
@@ -72,6 +73,7 @@ fn companion(service: &Service, settings: &Settings, name: String) -> Service {
             selector,
             ports: ports(service),
             ip_families,
+            publish_not_ready_addresses: service.spec.publish_not_ready_addresses,
             ..ServiceSpec::default()
         },
         ..Service::default()

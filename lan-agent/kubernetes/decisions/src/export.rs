@@ -98,7 +98,7 @@ pub fn decide(view: &ServiceView, datacenter: &str, registered: &Instances) -> O
     let mut export = Export::default();
     let tags = Vec::from_iter(view.is_undrainable().then(|| names::undrainable_tag(datacenter)));
     let Some((service, settings)) = view.active() else {
-        if view.mode == Mode::Frozen {
+        if let Mode::Frozen(_) = view.mode {
             export.instances = still_ready(view, registered);
         }
         if let Some(service) = &view.service {
@@ -135,12 +135,21 @@ pub fn decide(view: &ServiceView, datacenter: &str, registered: &Instances) -> O
         export.warning = view.wan.as_ref().map(|wan| {
             let name = &wan.metadata.name;
             format!(
-                "other datacenters cannot connect until {name} has an IP address: check its Events"
+                "other datacenters cannot connect until {name} has an address: check its Events"
             )
         });
     }
     export.add_markers(&view.key, &settings.name, markers);
     Some(export)
+}
+
+/// Returns what the catalog should contain if the servers refuse the instances of a Service: only a
+/// marker. Its name begins with the name of the cluster's node, which the controller's token may always write.
+pub fn after_refusal(key: &ObjectKey, datacenter: &str) -> Instances {
+    let name = format!("{}-{}-{}", names::catalog_node(datacenter), key.name, key.namespace);
+    let mut export = Export::default();
+    export.add_markers(key, &name, vec!["cannot-be-exported".into()]);
+    export.instances
 }
 
 /// Returns the registered pods that are still ready. Without valid annotations, no pod can be added, but
@@ -221,9 +230,12 @@ fn wan_address(
     let wan = view.wan.as_ref()?;
     let port = wan.spec.ports.iter().find(|other| other.name == port.name)?;
     if kind == ServiceKind::NodePort {
-        let address = view.node_addresses.get(pod.node)?.clone();
+        let address = view.node_addresses.get(&pod.endpoint.node_name)?.clone();
         return Some(WanAddress { address, port: port.node_port? });
     }
-    let address = wan.status.load_balancer.ingress.iter().find_map(|ingress| ingress.ip.clone())?;
+
+    let ingresses = &wan.status.load_balancer.ingress;
+    let ip = ingresses.iter().find_map(|ingress| ingress.ip.clone());
+    let address = ip.or_else(|| ingresses.iter().find_map(|ingress| ingress.hostname.clone()))?;
     Some(WanAddress { address, port: port.port })
 }

@@ -1,54 +1,27 @@
 //! Turns the answers to the lookups of a Service into EndpointSlices.
 //!
-//! Whoever can register an instance can put any address into an answer, so only addresses in the allowed
-//! networks are imported. Any namespace of another cluster can export pods under any name, so only pods
-//! of the Service's own namespace, and of those that it lists, are imported. About its own pods,
-//! the controller believes Kubernetes rather than the answer.
-//! If no usable instance remains, the Service stays with its pods.
+//! A Service with ready pods only follows an answer that [`crate::evidence`] supports. A Service
+//! without ready pods has nothing to lose, and follows the last answer whatever its age. About its own pods,
+//! the controller believes Kubernetes rather than the answer. If no usable instance remains, the Service
+//! stays with its pods.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
 };
 
-use ipnet::IpNet;
-use serde::Deserialize;
-
 use crate::{
-    export::{PENDING_ADDRESS, PORT_META, Record},
-    names::{self, CONTROLLER, MANAGED_BY_LABEL, ObjectKey, SERVICE_NAME_LABEL},
-    objects::{AddressType, Conditions, Endpoint, EndpointSlice, Service, ServicePort, SlicePort},
-    settings::Settings,
-    view::ServiceView,
+    admission::{Admission, Admitted, ImportRules, Rejections},
+    answer::{Answer, AnswerState, Answers, Entry},
+    evidence::{Confirmation, Doubt, Evidence},
+    names::{CONTROLLER, MANAGED_BY_LABEL, SERVICE_NAME_LABEL},
+    objects::{Conditions, Endpoint, EndpointSlice, Service, ServicePort, SlicePort},
+    shares::{self, Offer},
+    view::{Mode, ServiceView},
 };
 
 /// The API server rejects larger slices.
 const SLICE_ENDPOINTS_MAX: usize = 1000;
-
-/// The answers of `/v1/health/service/NAME?passing`, by name.
-pub type Answers = BTreeMap<String, Vec<Entry>>;
-
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Entry {
-    pub node: EntryNode,
-    pub service: Record,
-}
-
-#[derive(Debug, Clone, PartialEq, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct EntryNode {
-    pub node: String,
-    pub address: String,
-    pub datacenter: String,
-}
-
-#[derive(Debug, Clone, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct ImportRules {
-    pub datacenter: String,
-    pub allowed_networks: Vec<IpNet>,
-}
 
 #[derive(Debug, Default, PartialEq)]
 pub struct Import {
@@ -56,195 +29,189 @@ pub struct Import {
     /// Whether the slices replace the pods of the Service, rather than add to them.
     pub detach: bool,
     pub remote_datacenters: BTreeSet<String>,
-    /// One for each datacenter with rejected instances.
-    pub warnings: BTreeMap<String, String>,
+    /// What each datacenter gets of the first port's traffic, such as `dc1=67%,dc2=33%`. `None` if the
+    /// answer has no remote instances.
+    pub shares: Option<String>,
+    pub rejections: Rejections,
+    /// Why the ready pods get the traffic, although an answer or the present imports lead away from them.
+    pub doubt: Option<Doubt>,
 }
 
 /// What would happen if the traffic had to leave the local pods.
 #[derive(Debug, Default, PartialEq)]
 pub struct Outlook {
-    /// Whether a port has instances that would take over, and all of them are rejected.
-    pub rejects_takeover: bool,
-    /// One for each datacenter with rejected instances.
-    pub warnings: BTreeMap<String, String>,
+    /// Whether the ready pods would keep it: the Service cannot follow its answers, or a port has instances
+    /// that would take over, and all of them are rejected.
+    pub is_blocked: bool,
+    pub rejections: Rejections,
 }
 
-/// Decides which instances may get the traffic of one port.
-#[derive(Clone, Copy)]
-struct Admission<'a> {
-    rules: &'a ImportRules,
-    settings: &'a Settings,
-    family: AddressType,
-    port: &'a ServicePort,
-}
+/// The addresses that get the traffic of one port, by datacenter.
+type Routes = BTreeMap<String, Vec<SocketAddr>>;
 
-#[derive(Debug, thiserror::Error)]
-enum Rejection {
-    #[error(
-        "it is a pod in the namespace {0}: if you trust that namespace, list it in causeway/namespaces"
-    )]
-    Namespace(String),
-    #[error(
-        "its Service has no WAN address yet: if this lasts, read the Events of the Service there"
-    )]
-    PendingAddress,
-    #[error("it is not an IP address of the Service's family: register the instance with one")]
-    Address,
-    #[error("it is a loopback, link-local or multicast address: register a routable one")]
-    Special,
-    #[error(
-        "it is outside the allowed networks: if you trust it, extend controller.allowedNetworks"
-    )]
-    Network,
-    #[error("it has no port: register the instance with one")]
-    NoPort,
-    #[error("its port is named {0:?}: give the ports the same names and order in all clusters")]
-    OtherPort(String),
-}
+/// Returns `None` if the traffic should stay where it is, because an answer is about to arrive, or because
+/// neither a ready pod nor an answer is known.
+pub fn decide(
+    view: &ServiceView,
+    answers: &Answers,
+    rules: &ImportRules,
+    evidence: Evidence,
+) -> Option<Import> {
+    let has_ready_pods = view.has_ready_pods();
+    let is_importing = view.is_importing();
+    let is_pending = evidence.confirmation == Confirmation::Pending;
+    if view.active().is_none() {
+        let waits = matches!(view.mode, Mode::Frozen(_)) && (is_pending || !has_ready_pods);
+        return (!waits).then(Import::default);
+    }
 
-/// Returns `None` while an answer or the pods are unknown.
-pub fn decide(view: &ServiceView, answers: &Answers, rules: &ImportRules) -> Option<Import> {
-    let mut import = Import::default();
-    let Some((service, settings)) = view.active() else { return Some(import) };
-    view.pod_slices.as_ref()?;
-    let mut ports = Vec::new();
-    for (name, port) in settings.ports(service) {
-        let (own, others): (Vec<&Entry>, Vec<&Entry>) =
-            answers.get(&name)?.iter().partition(|entry| {
-                entry.node.datacenter == rules.datacenter
-                    && entry.exported_by().as_ref() == Some(&view.key)
-            });
-        let imported =
-            import.accept(&others, Admission { rules, settings, family: service.family(), port });
-        let answered: BTreeSet<SocketAddr> = own.into_iter().filter_map(Entry::address).collect();
-        let mut pods = view.pods(&port.name);
-        pods.retain(|address, pod| {
-            pod.is_ready && (imported.is_empty() || answered.contains(address))
+    let names = view.names();
+    let known = || names.iter().filter_map(|name| answers.get(name));
+    if !has_ready_pods {
+        let is_settled =
+            known().filter(|answer| answer.is_settled(evidence.now)).count() == names.len();
+        return (is_settled || !is_importing).then(|| follow(view, answers, rules));
+    }
+
+    if let Some(doubt) = doubt(view, answers, rules, evidence) {
+        let leads_away = known().any(|answer| answer.leads_away(&rules.datacenter, &view.key));
+        return Some(Import {
+            doubt: (leads_away || is_importing).then_some(doubt),
+            ..Import::default()
         });
-        ports.push((port, imported, pods));
     }
-    import.detach = !import.remote_datacenters.is_empty() && settings.can_detach(service);
-    for (port, mut addresses, pods) in ports {
-        if import.detach {
-            addresses.extend(pods.into_keys());
-        }
-        import.slices.extend(slices(service, port, &addresses));
-    }
-    Some(import)
+    // Until the servers have confirmed the pods, their answers may lead away for that reason alone.
+    let is_answered =
+        known().filter(|answer| answer.state != AnswerState::Missing).count() == names.len();
+    (is_answered && (is_importing || !is_pending)).then(|| follow(view, answers, rules))
 }
 
 /// Checks the remote instances that answer now, or else those that would answer next (`standby`). So a
 /// mistake shows before the outage in which it would matter.
 pub fn outlook(
     view: &ServiceView,
-    answers: &Answers,
-    standby: &Answers,
+    [answers, standby]: [&Answers; 2],
     rules: &ImportRules,
+    evidence: Evidence,
 ) -> Outlook {
     let mut outlook = Outlook::default();
     let Some((service, settings)) = view.active() else { return outlook };
+    outlook.is_blocked = evidence.confirmation == Confirmation::Confirmed
+        && doubt(view, answers, rules, evidence).is_some_and(Doubt::needs_marker);
+
+    let is_remote = |entry: &Entry| entry.node.datacenter != rules.datacenter;
     for (name, port) in settings.ports(service) {
-        let [current, next] = [answers, standby].map(|answers| {
-            let entries = answers.get(&name).into_iter().flatten();
-            Vec::from_iter(entries.filter(|entry| entry.node.datacenter != rules.datacenter))
-        });
-        let remote = if current.is_empty() { next } else { current };
-        let mut trial = Import::default();
+        let mut known = [answers, standby].into_iter().filter_map(|answers| answers.get(&name));
+        let Some(answer) = known.find(|answer| answer.entries.iter().any(is_remote)) else {
+            continue;
+        };
         let admission = Admission { rules, settings, family: service.family(), port };
-        let accepted = trial.accept(&remote, admission);
-        outlook.rejects_takeover |= accepted.is_empty() && !remote.is_empty();
-        outlook.warnings.extend(trial.warnings);
+        outlook.is_blocked |=
+            admission.admit(answer, is_remote, &mut outlook.rejections).is_empty();
     }
     outlook
 }
 
-impl Import {
-    fn accept(&mut self, entries: &[&Entry], admission: Admission<'_>) -> BTreeSet<SocketAddr> {
-        let mut addresses = BTreeSet::new();
-        for entry in entries {
-            let datacenter = &entry.node.datacenter;
-            match entry.check(admission) {
-                Ok(address) => {
-                    addresses.insert(address);
-                    if *datacenter != admission.rules.datacenter {
-                        self.remote_datacenters.insert(datacenter.clone());
-                    }
-                }
-                Err(why) => {
-                    let instance = match why {
-                        Rejection::PendingAddress => "a pod",
-                        _ => entry.host(),
-                    };
-                    let text =
-                        format!("{instance} in {datacenter} cannot get traffic, because {why}");
-                    self.warnings.entry(datacenter.clone()).or_insert(text);
-                }
-            }
-        }
-        addresses
-    }
+fn doubt(
+    view: &ServiceView,
+    answers: &Answers,
+    rules: &ImportRules,
+    evidence: Evidence,
+) -> Option<Doubt> {
+    let about_answer = |name: &String| {
+        let answer = answers.get(name)?;
+        evidence.doubt_about(answer, answer.leads_away(&rules.datacenter, &view.key))
+    };
+    evidence.doubt_about_pods().or_else(|| view.names().iter().find_map(about_answer))
 }
 
-impl Entry {
-    fn host(&self) -> &str {
-        if self.service.address.is_empty() { &self.node.address } else { &self.service.address }
+fn follow(view: &ServiceView, answers: &Answers, rules: &ImportRules) -> Import {
+    let mut import = Import::default();
+    let Some((service, settings)) = view.active() else { return import };
+
+    let mut ports = Vec::new();
+    for (name, port) in settings.ports(service) {
+        let admission = Admission { rules, settings, family: service.family(), port };
+        let missing = Answer::default();
+        let answer = answers.get(&name).unwrap_or(&missing);
+        ports.push((port, route(view, answer, admission, &mut import.rejections)));
     }
 
-    fn address(&self) -> Option<SocketAddr> {
-        let ip: IpAddr = self.host().parse().ok()?;
-        Some(SocketAddr::new(ip.to_canonical(), self.service.port))
-    }
+    let used = ports.iter().flat_map(|(_, routes)| routes).filter(|(_, used)| !used.is_empty());
+    import.remote_datacenters = used.map(|(datacenter, _)| datacenter.clone()).collect();
+    import.remote_datacenters.remove(&rules.datacenter);
+    import.detach = !import.remote_datacenters.is_empty() && view.can_detach();
+    import.shares = ports.first().and_then(|(_, routes)| describe(routes, &rules.datacenter));
 
-    /// Returns `None` for an instance that no controller has exported, such as a virtual machine.
-    fn exported_by(&self) -> Option<ObjectKey> {
-        let is_pod = self.node.node == names::catalog_node(&self.node.datacenter);
-        ObjectKey::parse(&self.service.id).filter(|_| is_pod)
-    }
-
-    fn check(&self, admission: Admission<'_>) -> Result<SocketAddr, Rejection> {
-        let Admission { rules, settings, family, port } = admission;
-        if let Some(ObjectKey { namespace, .. }) = self.exported_by()
-            && !settings.namespaces.contains(&namespace)
-        {
-            return Err(Rejection::Namespace(namespace));
-        }
-        if self.host() == PENDING_ADDRESS {
-            return Err(Rejection::PendingAddress);
-        }
-        let address = self.address().ok_or(Rejection::Address)?;
-        let ip = address.ip();
-        let is_link_local = match (ip, family) {
-            (IpAddr::V4(ip), AddressType::IPv4) => ip.is_link_local(),
-            (IpAddr::V6(ip), AddressType::IPv6) => ip.is_unicast_link_local(),
-            _ => return Err(Rejection::Address),
+    for (port, routes) in ports {
+        let pods = view.pods(&port.name);
+        let endpoint = |address: SocketAddr| match pods.get(&address) {
+            // The load balancers of EKS and GKE find a pod by its `targetRef` and `nodeName`.
+            Some(pod) => import.detach.then(|| (address, pod.endpoint.clone())),
+            None => Some((address, Endpoint::default())),
         };
-        if is_link_local || ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() {
-            return Err(Rejection::Special);
-        }
-        if !rules.allowed_networks.iter().any(|network| network.contains(&ip)) {
-            return Err(Rejection::Network);
-        }
-        if address.port() == 0 {
-            return Err(Rejection::NoPort);
-        }
-        // The only port of a Service needs no name, and gets one when a second port is added.
-        match self.service.meta.get(PORT_META) {
-            Some(name) if *name != port.name && !name.is_empty() && !port.name.is_empty() => {
-                Err(Rejection::OtherPort(name.clone()))
-            }
-            _ => Ok(address),
-        }
+        let endpoints = routes.into_values().flatten().filter_map(endpoint).collect();
+        import.slices.extend(slices(service, port, endpoints));
     }
+    import
+}
+
+/// Chooses the addresses for one port, including the local pods that get traffic.
+fn route(
+    view: &ServiceView,
+    answer: &Answer,
+    admission: Admission<'_>,
+    rejections: &mut Rejections,
+) -> Routes {
+    let home = &admission.rules.datacenter;
+    let is_own = |entry: &Entry| entry.is_pod_of(home, &view.key);
+    let mut admitted = admission.admit(answer, |entry| !is_own(entry), rejections);
+    let keeps_all_pods = admitted.is_empty() || !view.can_detach();
+
+    // The answer is a sample, so all ready pods can stand in for the pods in it.
+    let mut pods = view.pods(&admission.port.name);
+    pods.retain(|_, pod| pod.is_ready);
+    let own = Vec::from_iter(answer.entries.iter().filter(|entry| is_own(entry)));
+    if !pods.is_empty() && (keeps_all_pods || !own.is_empty()) {
+        let local = admitted.entry(home.clone()).or_default();
+        own.into_iter().for_each(|entry| local.add(entry, None));
+        local.addresses.extend(pods.into_keys());
+        local.instances = local.addresses.len();
+    }
+
+    let offer = |Admitted { addresses, instances, weight }: &Admitted| Offer {
+        weight: *weight,
+        addresses: addresses.len(),
+        instances: *instances,
+    };
+    let offers = Vec::from_iter(admitted.values().map(offer));
+    let numbers = if keeps_all_pods {
+        offers.iter().map(|offer| offer.addresses).collect()
+    } else {
+        shares::numbers(&offers, answer.entries.len())
+    };
+    let chosen = admitted.into_iter().zip(numbers).map(|((datacenter, all), number)| {
+        (datacenter, all.addresses.into_iter().take(number).collect())
+    });
+    chosen.collect()
+}
+
+fn describe(routes: &Routes, home: &str) -> Option<String> {
+    let all: usize = routes.values().map(Vec::len).sum();
+    let shares = routes.iter().map(|(datacenter, addresses)| {
+        format!("{datacenter}={:.0}%", 100.0 * addresses.len() as f64 / all as f64)
+    });
+    routes.keys().any(|datacenter| datacenter != home).then(|| Vec::from_iter(shares).join(","))
 }
 
 /// All endpoints of a slice have the same port number, so each number gets slices of its own.
 fn slices(
     service: &Service,
     port: &ServicePort,
-    addresses: &BTreeSet<SocketAddr>,
+    endpoints: BTreeMap<SocketAddr, Endpoint>,
 ) -> Vec<EndpointSlice> {
     let mut by_number: BTreeMap<u16, Vec<Endpoint>> = BTreeMap::new();
-    for address in addresses {
+    for (address, endpoint) in endpoints {
         by_number.entry(address.port()).or_default().push(Endpoint {
             addresses: vec![address.ip().to_string()],
             conditions: Conditions {
@@ -252,9 +219,10 @@ fn slices(
                 serving: Some(true),
                 terminating: Some(false),
             },
-            ..Endpoint::default()
+            ..endpoint
         });
     }
+
     let service_name = service.metadata.name.as_str();
     let labels = [(SERVICE_NAME_LABEL, service_name), (MANAGED_BY_LABEL, CONTROLLER)];
     let mut slices = Vec::new();

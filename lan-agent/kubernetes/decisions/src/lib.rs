@@ -6,13 +6,17 @@
 //!
 //! [`cluster`] holds the [`objects`] of Kubernetes, and [`settings`] reads their annotations. Each
 //! decision compares what should exist with what exists, so an idle Service causes no writes. Missing
-//! information never counts as "nothing there": the decision then leaves everything as it is.
+//! information never counts as "nothing there", and old information is no reason to withhold a ready
+//! pod ([`evidence`]).
 //!
 //! This crate does not depend on `kube`, so that its tests build in seconds.
 
+pub mod admission;
+pub mod answer;
 pub mod cluster;
 pub mod companions;
 pub mod election;
+pub mod evidence;
 pub mod export;
 pub mod import;
 pub mod names;
@@ -20,7 +24,10 @@ pub mod objects;
 pub mod policy;
 pub mod routing;
 pub mod settings;
+mod shares;
 pub mod view;
 
+#[cfg(test)]
+mod simulation;
 #[cfg(test)]
 mod tests;

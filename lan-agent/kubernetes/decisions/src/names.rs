@@ -16,6 +16,9 @@ pub const DETACHED_LABEL: &str = "causeway/detached";
 
 pub const ANNOTATION_PREFIX: &str = "causeway/";
 
+/// On a Service: the shares that its endpoints give each datacenter. Only the controller writes it.
+pub const SHARES_ANNOTATION: &str = "status.causeway/shares";
+
 /// The length of a DNS label, which limits the names of Services.
 pub const NAME_LEN_MAX: usize = 63;
 

@@ -59,6 +59,7 @@ pub struct ServiceSpec {
     #[serde(rename = "clusterIP", skip_serializing_if = "String::is_empty")]
     pub cluster_ip: String,
     pub ip_families: Vec<AddressType>,
+    pub publish_not_ready_addresses: bool,
     #[serde(skip_serializing)]
     pub internal_traffic_policy: String,
     #[serde(skip_serializing)]
@@ -110,6 +111,7 @@ pub struct LoadBalancer {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct Ingress {
     pub ip: Option<String>,
+    pub hostname: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -137,8 +139,22 @@ pub struct SlicePort {
 pub struct Endpoint {
     pub addresses: Vec<String>,
     pub conditions: Conditions,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub node_name: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub zone: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub target_ref: Option<Box<Target>>,
+}
+
+/// The pod behind an endpoint.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Target {
+    kind: String,
+    namespace: String,
+    name: String,
+    uid: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -182,6 +198,17 @@ impl Service {
     /// Returns the family of its first cluster IP.
     pub fn family(&self) -> AddressType {
         self.spec.ip_families.first().copied().unwrap_or_default()
+    }
+
+    /// Returns the annotations with which its owner asks for Causeway.
+    pub fn settings(&self) -> Labels {
+        let mut annotations = self.metadata.annotations.clone();
+        annotations.remove(names::SHARES_ANNOTATION);
+        annotations
+    }
+
+    pub fn shares(&self) -> Option<&String> {
+        self.metadata.annotations.get(names::SHARES_ANNOTATION)
     }
 
     pub fn is_detached(&self) -> bool {
@@ -228,8 +255,11 @@ pub fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
 }
 
 fn own_annotations<'de, D: Deserializer<'de>>(input: D) -> Result<Labels, D::Error> {
-    let all = Labels::deserialize(input)?.into_iter();
-    Ok(all.filter(|(name, _)| name.starts_with(names::ANNOTATION_PREFIX)).collect())
+    let mut own = Labels::deserialize(input)?;
+    own.retain(|name, _| {
+        name.starts_with(names::ANNOTATION_PREFIX) || name == names::SHARES_ANNOTATION
+    });
+    Ok(own)
 }
 
 fn selector_manager<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {

@@ -168,7 +168,7 @@ impl WantedPolicy {
                 namespaces: settings.namespaces.clone(),
                 text: settings.policy.clone(),
             }),
-            Mode::Frozen => Some(Self::Unknown),
+            Mode::Frozen(_) => Some(Self::Unknown),
             Mode::LocalOnly(_) | Mode::Released => None,
         }
     }

@@ -5,7 +5,7 @@
 //! back:  attach the selector ──▶ Kubernetes lists the pods again ──▶ delete the imported slices
 //! ```
 //!
-//! The caller stops at the first write that fails. No progress is stored: each step follows from the
+//! The caller stops at the first write that fails, and [`retreat`]s if that was a slice. No progress is stored: each step follows from the
 //! objects, so another replica can continue at any point.
 
 use crate::{
@@ -23,6 +23,8 @@ pub enum Write {
     ApplyCompanion(Box<Service>),
     DeleteCompanion(String),
     SetSelector(Labels),
+    /// `None` removes the annotation.
+    SetShares(Option<String>),
 }
 
 /// Returns the next writes. Without an import, the traffic stays where it is.
@@ -31,11 +33,10 @@ pub fn decide(view: &ServiceView, import: Option<&Import>) -> Vec<Write> {
     // Kubernetes deletes the dependents of a deleted Service.
     let Some(service) = view.service.as_deref() else { return writes };
     let mut selector = match &view.mode {
-        Mode::Frozen => return writes,
         Mode::Active(settings) => {
             settings.selector.as_ref().unwrap_or(&service.spec.selector).clone()
         }
-        Mode::LocalOnly(selector) => selector.clone(),
+        Mode::Frozen(selector) | Mode::LocalOnly(selector) => selector.clone(),
         Mode::Released => service.spec.selector.clone(),
     };
     let wanted = import.map_or(&[][..], |import| &import.slices);
@@ -43,8 +44,9 @@ pub fn decide(view: &ServiceView, import: Option<&Import>) -> Vec<Write> {
         wanted.iter().filter(|it| !view.imported_slices().any(|old| is_current(old, it)));
     writes.extend(outdated.map(|slice| Write::ApplySlice(Box::new(slice.clone()))));
 
-    let can_detach = view.active().is_some_and(|(_, settings)| settings.can_detach(service));
-    let stays_detached = can_detach && service.is_detached() && view.imported_slices().count() > 0;
+    let is_frozen = matches!(view.mode, Mode::Frozen(_));
+    let may_stay_detached = view.can_detach() || (is_frozen && view.has_local_slices);
+    let stays_detached = may_stay_detached && service.is_detached() && view.is_importing();
     let detach = import.map_or(stays_detached, |import| import.detach);
     selector.remove(DETACHED_LABEL);
     selector.extend(detach.then(|| (DETACHED_LABEL.into(), "true".into())));
@@ -58,9 +60,27 @@ pub fn decide(view: &ServiceView, import: Option<&Import>) -> Vec<Write> {
         let unused = names.filter(|name| wanted.iter().all(|slice| slice.metadata.name != **name));
         writes.extend(unused.cloned().map(Write::DeleteSlice));
     }
-    let companions = companion_writes(view).into_iter();
-    writes.extend(companions.filter(|it| may_delete || !matches!(it, Write::DeleteCompanion(_))));
+
+    // A change of the Service would make the next change of its selector fail, so this comes afterwards.
+    if let Some(import) = import.filter(|import| import.shares.as_ref() != service.shares()) {
+        writes.push(Write::SetShares(import.shares.clone()));
+    }
+    if !is_frozen {
+        let is_due = |write: &Write| may_delete || !matches!(write, Write::DeleteCompanion(_));
+        writes.extend(companion_writes(view).into_iter().filter(is_due));
+    }
     writes
+}
+
+/// Returns the writes for a Service whose slices Kubernetes keeps rejecting. Its ready pods get the traffic
+/// again, and the slices that are out of date are deleted.
+pub fn retreat(view: &ServiceView, import: &Import) -> Vec<Write> {
+    if !view.has_ready_pods() {
+        return Vec::new();
+    }
+    let mut slices = import.slices.clone();
+    slices.retain(|wanted| view.imported_slices().any(|existing| is_current(existing, wanted)));
+    decide(view, Some(&Import { slices, ..Import::default() }))
 }
 
 fn companion_writes(view: &ServiceView) -> Vec<Write> {

@@ -51,7 +51,7 @@ impl Settings {
         match (export, &selector) {
             (Some(false), Some(_)) => return Err(SettingsError::Contradiction),
             (Some(false), None) => return Ok(None),
-            (None, None) if service.metadata.annotations.is_empty() => return Ok(None),
+            (None, None) if service.settings().is_empty() => return Ok(None),
             (None, None) => return Err(SettingsError::NotEnabled),
             (Some(true), _) | (None, Some(_)) => {}
         }
@@ -87,7 +87,7 @@ impl Settings {
             wan,
             wan_annotations: wan_annotations.unwrap_or_default(),
             policy: annotation(service, "policy").map(str::to_owned),
-            annotations: service.metadata.annotations.clone(),
+            annotations: service.settings(),
         }))
     }
 
@@ -109,9 +109,9 @@ impl Settings {
 
 /// Returns what the owner of an annotated Service should correct, although the Service is exported.
 pub fn warnings(service: &Service) -> Vec<String> {
-    let names = service.metadata.annotations.keys();
+    let names = service.settings().into_keys();
     let unknown =
-        names.filter(|it| !ANNOTATIONS.contains(&it.trim_start_matches(ANNOTATION_PREFIX)));
+        names.filter(|name| !ANNOTATIONS.contains(&name.trim_start_matches(ANNOTATION_PREFIX)));
     let mut warnings: Vec<String> = unknown
         .map(|name| format!("unknown annotation {name}: use one of {}", ANNOTATIONS.join(", ")))
         .collect();
@@ -124,6 +124,11 @@ pub fn warnings(service: &Service) -> Vec<String> {
     }
     warnings.extend(routing_obstacle(service).map(str::to_owned));
     warnings
+}
+
+/// Returns the selector in the annotation, even if another annotation is invalid.
+pub(crate) fn selector(service: &Service) -> Option<Labels> {
+    parse_labels(annotation(service, "selector")?).filter(|_| competing_manager(service).is_none())
 }
 
 /// Returns who would get a conflict, or undo a drain, if the controller changed the selector. A detached

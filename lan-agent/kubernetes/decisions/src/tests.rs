@@ -6,10 +6,13 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::{
+    admission::ImportRules,
+    answer::{Answer, Answers, Entry, Response},
     cluster::{Change, Cluster, Scope},
     election::{Candidate, LEASE_DURATION, LeaseState},
+    evidence::{Confirmation, Evidence, ExportStatus},
     export::{self, Instances},
-    import::{self, Answers, Entry, Import, ImportRules},
+    import::{self, Import},
     names::{self, ObjectKey},
     objects::{EndpointSlice, Service},
     policy::{self, PolicyError, PolicyWrite, Resolver, WantedPolicy},
@@ -26,24 +29,25 @@ const MARKER: &str = "default/web/cannot-be-drained-in-dc1";
 struct Fixture {
     cluster: Cluster,
     service: Service,
+    evidence: Evidence,
 }
 
-fn parse<T: DeserializeOwned>(value: Value) -> T {
+pub(crate) fn parse<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-fn key(name: &str) -> ObjectKey {
+pub(crate) fn key(name: &str) -> ObjectKey {
     ObjectKey { namespace: "default".into(), name: name.into() }
 }
 
-fn service(name: &str, annotations: Value) -> Service {
+pub(crate) fn service(name: &str, annotations: Value) -> Service {
     parse(json!({
         "metadata": {"name": name, "namespace": "default", "annotations": annotations},
         "spec": {"ports": [{"name": "http", "port": 80}]},
     }))
 }
 
-fn slice(service: &str, endpoints: Value) -> EndpointSlice {
+pub(crate) fn slice(service: &str, endpoints: Value) -> EndpointSlice {
     parse(json!({
         "metadata": {"name": service, "namespace": "default", "labels": {names::SERVICE_NAME_LABEL: service}},
         "ports": [{"name": "http", "port": 8080}],
@@ -52,7 +56,7 @@ fn slice(service: &str, endpoints: Value) -> EndpointSlice {
 }
 
 fn pod(conditions: Value) -> Value {
-    json!([{"addresses": [POD], "conditions": conditions, "nodeName": "one"}])
+    json!([{"addresses": [POD], "conditions": conditions, "nodeName": "one", "targetRef": {"name": "web-1"}}])
 }
 
 fn entry(datacenter: &str, address: &str) -> Entry {
@@ -67,7 +71,11 @@ fn remote() -> [Entry; 1] {
 }
 
 fn answers(entries: &[Entry]) -> Answers {
-    [("web".into(), entries.to_vec())].into()
+    let mut answer = Answer::default();
+    let hosts = [("balancer.example".into(), vec!["10.2.0.9".parse().unwrap()])].into();
+    let response = Response { entries: entries.to_vec(), ..Response::default() };
+    answer.record_response(response, hosts, Duration::ZERO);
+    [("web".into(), answer)].into()
 }
 
 fn rules() -> ImportRules {
@@ -82,7 +90,12 @@ fn addresses(import: &Import) -> Vec<&str> {
 impl Fixture {
     fn new() -> Self {
         let service = service("web", json!({"causeway/selector": "app=web"}));
-        let mut fixture = Self { cluster: Cluster::default(), service };
+        let evidence = Evidence {
+            now: Duration::ZERO,
+            confirmation: Confirmation::Confirmed,
+            export: ExportStatus::default(),
+        };
+        let mut fixture = Self { cluster: Cluster::default(), service, evidence };
         assert_eq!(fixture.step(&[]), ["attach", "apply companion"]);
         fixture.set_endpoints("web", pod(json!({})));
         fixture.set_endpoints("web-local", pod(json!({})));
@@ -115,13 +128,13 @@ impl Fixture {
     }
 
     fn import(&mut self, answer: &[Entry]) -> Option<Import> {
-        import::decide(&self.view(), &answers(answer), &rules())
+        import::decide(&self.view(), &answers(answer), &rules(), self.evidence)
     }
 
     /// Applies the writes that follow from an answer, and names them.
     fn step(&mut self, answer: &[Entry]) -> Vec<&'static str> {
         let writes = routing::decide(&self.view(), self.import(answer).as_ref());
-        writes.into_iter().map(|write| self.apply(write)).collect()
+        writes.into_iter().map(|write| self.apply(write)).filter(|name| *name != "shares").collect()
     }
 
     fn apply(&mut self, write: Write) -> &'static str {
@@ -146,6 +159,12 @@ impl Fixture {
             Write::SetSelector(selector) => {
                 self.service.spec.selector = selector;
                 if self.service.is_detached() { "detach" } else { "attach" }
+            }
+            Write::SetShares(shares) => {
+                let annotations = &mut self.service.metadata.annotations;
+                annotations.remove(names::SHARES_ANNOTATION);
+                annotations.extend(shares.map(|shares| (names::SHARES_ANNOTATION.into(), shares)));
+                "shares"
             }
         }
     }
@@ -192,13 +211,13 @@ fn missing_slices_deregister_nothing() {
     let mut fixture = Fixture::new();
     fixture.cluster.update_slices(Change::Listed(Vec::new()));
     assert_eq!(fixture.export(), None);
-    assert_eq!(fixture.import(&remote()), None);
+    assert!(!fixture.import(&remote()).unwrap().detach);
 }
 
 #[test]
 fn a_local_pod_gets_a_share_only_while_it_is_answered_and_ready() {
     let mut fixture = Fixture::new();
-    let shared = [entry("dc1", POD), entry("dc1", "10.9.9.9"), entry("dc2", "10.2.0.1")];
+    let shared = [entry("dc1", "10.9.9.9"), entry("dc2", "10.2.0.1")];
     assert_eq!(addresses(&fixture.import(&remote()).unwrap()), ["10.2.0.1"]);
     assert_eq!(addresses(&fixture.import(&shared).unwrap()), [POD, "10.2.0.1"]);
     fixture.set_endpoints("web-local", pod(json!({"ready": false})));
@@ -210,24 +229,24 @@ fn forbidden_addresses_leave_the_service_with_its_pods() {
     for address in ["192.0.2.1", "::ffff:192.0.2.1", "127.0.0.1", "169.254.1.1", "fd00::1", "vm"] {
         let import = Fixture::new().import(&[entry("dc2", address)]).unwrap();
         assert!(import.slices.is_empty() && !import.detach, "{address}");
-        assert!(import.warnings["dc2"].starts_with(address));
+        assert!(import.rejections["dc2"].starts_with(address));
     }
 }
 
 #[test]
 fn ports_in_another_order_are_not_mixed_up() {
     let mut answer = remote();
-    answer[0].service.meta.insert(export::PORT_META.into(), "admin".into());
-    assert!(Fixture::new().import(&answer).unwrap().warnings["dc2"].contains("admin"));
+    answer[0].service.record.meta.insert(export::PORT_META.into(), "admin".into());
+    assert!(Fixture::new().import(&answer).unwrap().rejections["dc2"].contains("admin"));
 }
 
 #[test]
 fn pods_of_another_namespace_get_traffic_only_if_the_service_lists_it() {
     let mut fixture = Fixture::new();
     let mut answer = remote();
-    answer[0].service.id = "shop/mine/web/10.2.0.1:8080".into();
+    answer[0].service.record.id = "shop/mine/web/10.2.0.1:8080".into();
     assert!(fixture.step(&answer).is_empty());
-    assert!(fixture.import(&answer).unwrap().warnings["dc2"].contains("namespace shop"));
+    assert!(fixture.import(&answer).unwrap().rejections["dc2"].contains("namespace shop"));
     fixture.annotate("namespaces", "other, shop");
     assert_eq!(fixture.step(&answer), ["apply slice", "detach", "apply companion"]);
 }
@@ -236,7 +255,7 @@ fn pods_of_another_namespace_get_traffic_only_if_the_service_lists_it() {
 fn the_id_of_a_virtual_machine_is_not_read_as_a_namespace() {
     let mut answer = remote();
     answer[0].node.node = "vm".into();
-    answer[0].service.id = "shop/web".into();
+    answer[0].service.record.id = "shop/web".into();
     assert_eq!(Fixture::new().step(&answer), ["apply slice", "detach"]);
 }
 
@@ -251,17 +270,21 @@ fn the_outlook_rejects_a_takeover_exactly_if_the_import_then_does() {
         let import = fixture.import(&next).unwrap();
         let local = [entry("dc1", POD)];
         for (current, standby) in [(&local[..], &next[..]), (&next, &local)] {
-            let outlook =
-                import::outlook(&fixture.view(), &answers(current), &answers(standby), &rules());
-            assert_eq!(outlook.rejects_takeover, !import.detach, "{next:?}");
-            assert_eq!(outlook.warnings, import.warnings);
+            let outlook = import::outlook(
+                &fixture.view(),
+                [&answers(current), &answers(standby)],
+                &rules(),
+                fixture.evidence,
+            );
+            assert_eq!(outlook.is_blocked, !import.detach, "{next:?}");
+            assert_eq!(outlook.rejections, import.rejections);
         }
     }
 }
 
 #[test]
 fn a_service_that_rejects_its_takeover_cannot_be_drained() {
-    let view = ServiceView { rejects_takeover: true, ..Fixture::new().view() };
+    let view = ServiceView { is_blocked: true, ..Fixture::new().view() };
     let export = export::decide(&view, "dc1", &Instances::new()).unwrap();
     assert!(export.instances.contains_key(MARKER));
 }
@@ -283,7 +306,7 @@ fn a_misconfigured_service_cannot_be_drained() {
 fn slices_are_split_by_size_and_port_number() {
     let entries = (0..1002).map(|it| entry("dc2", &format!("10.2.{}.{}", it / 256, it % 256)));
     let mut answer: Vec<Entry> = entries.collect();
-    answer[0].service.port = 9000;
+    answer[0].service.record.port = 9000;
     let slices = Fixture::new().import(&answer).unwrap().slices;
     assert_eq!(Vec::from_iter(slices.iter().map(|it| it.endpoints.len())), [1000, 1, 1]);
 }
@@ -308,10 +331,14 @@ fn a_local_traffic_policy_keeps_the_pods_attached() {
 }
 
 #[test]
-fn the_check_follows_the_probe_until_the_pod_terminates() {
+fn the_check_passes_while_a_plain_service_would_use_the_pod() {
     let mut fixture = Fixture::new();
-    fixture.set_endpoints("web-local", pod(json!({"ready": true, "serving": false})));
-    assert_eq!(fixture.export().unwrap().pop_first().unwrap().1.is_ready, Some(false));
+    fixture.service.spec.publish_not_ready_addresses = true;
+    assert_eq!(fixture.step(&[]), ["apply companion"]);
+    for is_ready in [true, false] {
+        fixture.set_endpoints("web-local", pod(json!({"ready": is_ready, "serving": false})));
+        assert_eq!(fixture.export().unwrap().pop_first().unwrap().1.is_ready, Some(is_ready));
+    }
     fixture.set_endpoints("web-local", pod(json!({"serving": true, "terminating": true})));
     assert!(fixture.export().unwrap().is_empty());
 }
@@ -419,7 +446,7 @@ fn invalid_annotations_do_not_keep_a_service_outside_the_allowed_namespaces_deta
 
 #[test]
 fn a_waiting_service_of_another_namespace_does_not_inherit_a_name() {
-    let Fixture { mut cluster, service: owner } = Fixture::new();
+    let Fixture { mut cluster, service: owner, .. } = Fixture::new();
     cluster.restore_names(&[].into());
     let mut claimant = service("pay", json!({"causeway/export": "true", "causeway/name": "web"}));
     claimant.metadata.namespace = "shop".into();
@@ -470,6 +497,7 @@ fn a_contested_name_ends_no_drain_before_the_catalog_is_read() {
     fixture.cluster.update_services(Change::Applied(service("other", annotations)));
     fixture.cluster.observe(&key("other"));
     fixture.annotate("name", "contested");
+    fixture.evidence.confirmation = Confirmation::Pending;
     assert!(fixture.step(&[]).is_empty());
     assert_eq!(fixture.cluster.served_keys(), [key("web")].into());
 }
@@ -548,6 +576,82 @@ fn the_resolver_of_an_operator_stays() {
     let result = policy::decide("dc1", &key("web"), "web", NO_FAILOVER, Some(&resolver));
     assert!(matches!(result, Err(PolicyError::Operator(_))));
     assert!(!resolver.is_abandoned("dc1", &[].into()));
+}
+
+#[test]
+fn a_typing_error_in_the_first_annotations_leaves_a_valid_selector() {
+    let typos = [
+        json!({"causeway/selector": "app=web", "causeway/wan": "nodeport"}),
+        json!({"causeway/selector": "app: web"}),
+        json!({"causeway/selecter": "app=web"}),
+    ];
+    for annotations in typos {
+        let mut fixture = Fixture::new();
+        fixture.cluster = Cluster::default();
+        fixture.service.metadata.annotations.clear();
+        fixture.view();
+        fixture.service = service("web", annotations);
+        assert_eq!(fixture.step(&[]), ["attach"]);
+        assert_eq!(fixture.service.spec.selector["app"], "web");
+    }
+}
+
+#[test]
+fn a_headless_service_gets_its_selector() {
+    let mut fixture = Fixture::new();
+    fixture.cluster = Cluster::default();
+    fixture.service.spec.selector.clear();
+    fixture.service.spec.cluster_ip = "None".into();
+    assert_eq!(fixture.step(&[]), ["attach"]);
+}
+
+#[test]
+fn local_endpoints_keep_their_pod_and_node() {
+    let import = Fixture::new().import(&[entry("dc1", POD), entry("dc2", "10.2.0.1")]).unwrap();
+    let [local, remote] = [0, 1].map(|at| json!(import.slices[0].endpoints[at]));
+    assert_eq!((&local["nodeName"], &local["targetRef"]["name"]), (&json!("one"), &json!("web-1")));
+    assert!(remote.get("nodeName").is_none() && remote.get("targetRef").is_none());
+    assert_eq!(import.shares.unwrap(), "dc1=50%,dc2=50%");
+}
+
+#[test]
+fn a_share_below_half_a_pod_moves_nothing_and_says_so() {
+    let mut answer = [entry("dc1", POD), entry("dc2", "10.2.0.1")];
+    (answer[0].service.weights.passing, answer[1].service.weights.passing) = (90, 10);
+    let mut fixture = Fixture::new();
+    assert!(fixture.step(&answer).is_empty());
+    assert_eq!(fixture.service.shares().unwrap(), "dc1=100%,dc2=0%");
+}
+
+#[test]
+fn a_load_balancer_with_only_a_host_name_is_exported_and_imported() {
+    let mut fixture = Fixture::new();
+    fixture.annotate("wan", "LoadBalancer");
+    fixture.step(&[]);
+    let mut wan = Service::clone(&fixture.view().wan.unwrap());
+    wan.status = parse(json!({"loadBalancer": {"ingress": [{"hostname": "balancer.example"}]}}));
+    fixture.cluster.update_services(Change::Applied(wan));
+    let instance = fixture.export().unwrap().pop_last().unwrap().1;
+    let host = instance.record.tagged_addresses.wan.unwrap().address;
+    assert_eq!(addresses(&fixture.import(&[entry("dc2", &host)]).unwrap()), ["10.2.0.9"]);
+}
+
+#[test]
+fn a_service_without_its_companion_is_exported_and_fails_over() {
+    let mut fixture = Fixture::new();
+    fixture.cluster.update_services(Change::Deleted(service("web-local", json!({}))));
+    assert_eq!(fixture.export().unwrap().len(), 1);
+    let import = fixture.import(&remote()).unwrap();
+    assert!(!import.detach && !import.slices.is_empty());
+}
+
+#[test]
+fn a_new_leader_begins_no_move_until_the_pods_are_confirmed() {
+    let mut fixture = Fixture::new();
+    fixture.evidence.confirmation = Confirmation::Pending;
+    assert!(fixture.step(&remote()).is_empty());
+    fixture.set_endpoints("web-local", pod(json!({"ready": false})));
+    assert_eq!(fixture.step(&remote()), ["apply slice", "detach"]);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use crate::{
     names::{COMPANION_LABEL, ObjectKey},
-    objects::{EndpointSlice, Labels, Service},
+    objects::{Endpoint, EndpointSlice, Labels, Service},
     settings::Settings,
 };
 
@@ -21,21 +21,24 @@ pub struct ServiceView {
     pub slices: Vec<Arc<EndpointSlice>>,
     /// The slices that list its pods; `None` until Kubernetes has written them.
     pub pod_slices: Option<Vec<Arc<EndpointSlice>>>,
+    /// Whether these slices belong to `NAME-local`, and so list the pods while the Service is detached.
+    pub has_local_slices: bool,
     /// The WAN addresses of the nodes of its pods, if it uses node ports.
     pub node_addresses: BTreeMap<String, String>,
     pub warnings: Vec<String>,
     /// Whether `controller.namespaces` lets the Service take part. If not, it cannot block drains either.
     pub is_in_scope: bool,
-    /// Whether all instances that would take over from its pods are rejected ([`crate::import::outlook`]).
-    pub rejects_takeover: bool,
+    /// Whether the controller could not move its traffic now, because of [`crate::import::outlook`] or
+    /// because Kubernetes keeps rejecting the writes.
+    pub is_blocked: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum Mode {
     Active(Settings),
-    /// The routing stays and no pod is added, because no valid annotations are known, or the owner of
-    /// the name is not.
-    Frozen,
+    /// No pod is registered and no answer is followed, because no valid annotations are known, or the owner
+    /// of the name is not. The Service gets this selector, and its ready pods get the traffic.
+    Frozen(Labels),
     /// The Service may not take part. It still gets the selector of its annotation, so that it works.
     LocalOnly(Labels),
     /// Everything that the controller has written is removed.
@@ -47,7 +50,7 @@ pub enum Mode {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Pod<'a> {
     pub is_ready: bool,
-    pub node: &'a str,
+    pub endpoint: &'a Endpoint,
 }
 
 impl ServiceView {
@@ -71,11 +74,24 @@ impl ServiceView {
         self.slices.iter().filter(|slice| slice.is_imported())
     }
 
+    pub fn is_importing(&self) -> bool {
+        self.imported_slices().next().is_some()
+    }
+
+    /// Tells whether the controller can take the local pods out of the Service, and still see them.
+    pub fn can_detach(&self) -> bool {
+        self.has_local_slices
+            && self.active().is_some_and(|(service, settings)| settings.can_detach(service))
+    }
+
     /// Tells whether the cluster contains anything that the controller has to undo in the end.
     pub fn is_modified(&self) -> bool {
-        self.imported_slices().next().is_some()
+        self.is_importing()
             || self.local.iter().chain(&self.wan).any(|companion| self.owns(companion))
-            || self.service.as_ref().is_some_and(|service| service.is_detached())
+            || self
+                .service
+                .as_ref()
+                .is_some_and(|service| service.is_detached() || service.shares().is_some())
     }
 
     /// Tells whether the Service asks for Causeway, but local callers would keep using its local endpoints
@@ -85,7 +101,7 @@ impl ServiceView {
             |slice: &Arc<EndpointSlice>| !slice.is_imported() && !slice.endpoints.is_empty();
         match self.active() {
             Some((service, settings)) => {
-                (self.rejects_takeover || !settings.can_detach(service))
+                (self.is_blocked || !settings.can_detach(service))
                     && self.pod_slices.iter().flatten().any(has_endpoints)
             }
             // Each Service that is annotated but not served has a warning with the reason.
@@ -102,6 +118,11 @@ impl ServiceView {
         let port = self.service.as_ref().and_then(|service| service.spec.ports.first());
         let pods = port.map(|port| self.pods(&port.name)).unwrap_or_default();
         (pods.values().filter(|pod| pod.is_ready).count(), pods.len())
+    }
+
+    pub fn has_ready_pods(&self) -> bool {
+        let mut ports = self.service.iter().flat_map(|service| &service.spec.ports);
+        ports.any(|port| self.pods(&port.name).values().any(|pod| pod.is_ready))
     }
 
     pub fn pods(&self, port_name: &str) -> BTreeMap<SocketAddr, Pod<'_>> {
@@ -123,10 +144,9 @@ pub fn pods_in<'a>(
             let Some(ip) = endpoint.addresses.first().and_then(|it| it.parse().ok()) else {
                 continue;
             };
-            let unready = Pod { is_ready: false, node: &endpoint.node_name };
-            // With publishNotReadyAddresses, `ready` is always true, but `serving` follows the probe.
-            let is_ready =
-                endpoint.conditions.serving.or(endpoint.conditions.ready).unwrap_or(true);
+            let unready = Pod { is_ready: false, endpoint };
+            // As for kube-proxy, every pod is ready if the Service has publishNotReadyAddresses.
+            let is_ready = endpoint.conditions.ready.unwrap_or(true);
             pods.entry(SocketAddr::new(ip, port)).or_insert(unready).is_ready |= is_ready;
         }
     }

@@ -1,0 +1,159 @@
+//! Watches all Services, EndpointSlices and Nodes, in the compact form of `decisions::objects`.
+//!
+//! A connection that has stalled looks like a cluster in which nothing happens, and the watcher of `kube`
+//! does not tell when it last heard from the API server. So each watch here asks the API server to end it
+//! after a few seconds, and the next one continues at the same version. A watch that ends in any other
+//! way is followed by a new list. So the view even stays current if no watch works at all.
+
+use std::time::Duration;
+
+use decisions::{
+    cluster::Change,
+    evidence::WATCH_DURATION,
+    objects::{EndpointSlice, Node, Service},
+};
+use futures::StreamExt;
+use kube::{
+    Api, ResourceExt,
+    api::{DynamicObject, ListParams, WatchEvent, WatchParams},
+};
+use serde::de::DeserializeOwned;
+use tokio::{
+    sync::mpsc,
+    task::JoinSet,
+    time::{Instant, timeout},
+};
+use tracing::warn;
+
+use crate::{
+    context::Backoff,
+    error::{Error, Result},
+    kubernetes::{Kubernetes, compact, request},
+};
+
+const WATCH_TIMEOUT: Duration = WATCH_DURATION.saturating_add(Duration::from_secs(4));
+
+/// Objects in one response to a list, as for `kubectl`.
+const PAGE_LEN: u32 = 500;
+
+/// The supervisor handles an update within microseconds.
+const QUEUE_LEN_MAX: usize = 256;
+
+pub(crate) enum Update<T> {
+    Changed(Change<T>),
+    /// All changes until now have been sent.
+    Current,
+}
+
+/// Each queue begins with a list, and never ends.
+pub(crate) struct Watches {
+    pub(crate) services: mpsc::Receiver<Update<Service>>,
+    pub(crate) slices: mpsc::Receiver<Update<EndpointSlice>>,
+    pub(crate) nodes: mpsc::Receiver<Update<Node>>,
+}
+
+struct Watch<T> {
+    api: Api<DynamicObject>,
+    updates: mpsc::Sender<Update<T>>,
+    /// Where the next watch continues; `None` if a list is needed.
+    version: Option<String>,
+}
+
+impl Watches {
+    pub(crate) fn start(kubernetes: &Kubernetes, tasks: &mut JoinSet<()>) -> Self {
+        let [services, slices, nodes] = kubernetes.watched();
+        Self {
+            services: spawn(services, tasks),
+            slices: spawn(slices, tasks),
+            nodes: spawn(nodes, tasks),
+        }
+    }
+}
+
+fn spawn<T: DeserializeOwned + Send + Sync + 'static>(
+    api: Api<DynamicObject>,
+    tasks: &mut JoinSet<()>,
+) -> mpsc::Receiver<Update<T>> {
+    let (updates, receiver) = mpsc::channel(QUEUE_LEN_MAX);
+    tasks.spawn(Watch { api, updates, version: None }.run());
+    receiver
+}
+
+impl<T: DeserializeOwned> Watch<T> {
+    async fn run(mut self) {
+        let mut backoff = Backoff::default();
+        loop {
+            let result = self.follow().await;
+            backoff.record(&result);
+            if let Err(error) = result {
+                warn!(path = self.api.resource_url(), %error, "watch failed");
+                backoff.wait().await;
+            }
+        }
+    }
+
+    async fn follow(&mut self) -> Result<()> {
+        let version = match self.version.take() {
+            Some(version) => version,
+            None => self.list().await?,
+        };
+        let watched = timeout(WATCH_TIMEOUT, self.watch(version)).await;
+        self.version = Some(watched.map_err(|_| Error::Timeout("the API server", WATCH_TIMEOUT))??);
+        self.send(Update::Current).await;
+        Ok(())
+    }
+
+    /// Sends nothing until the list is complete, and returns its version.
+    async fn list(&self) -> Result<String> {
+        let mut objects = Vec::new();
+        let mut options = ListParams::default().limit(PAGE_LEN);
+        loop {
+            let page = request(self.api.list(&options)).await?;
+            for object in page.items {
+                objects.push(compact(object)?);
+            }
+
+            options.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if options.continue_token.is_none() {
+                self.send(Update::Changed(Change::Listed(objects))).await;
+                self.send(Update::Current).await;
+                return Ok(page.metadata.resource_version.unwrap_or_default());
+            }
+        }
+    }
+
+    /// Sends the changes after `version` for the duration of one watch, and returns the last version.
+    async fn watch(&self, mut version: String) -> Result<String> {
+        let began = Instant::now();
+        let options = WatchParams::default().timeout(WATCH_DURATION.as_secs() as u32);
+        let mut events = request(self.api.watch(&options, &version)).await?.boxed();
+        while let Some(event) = events.next().await {
+            let (object, change): (_, fn(T) -> Change<T>) =
+                match event.map_err(Error::from_kubernetes)? {
+                    WatchEvent::Added(object) | WatchEvent::Modified(object) => {
+                        (object, Change::Applied)
+                    }
+                    WatchEvent::Deleted(object) => (object, Change::Deleted),
+                    WatchEvent::Bookmark(bookmark) => {
+                        version = bookmark.metadata.resource_version;
+                        continue;
+                    }
+                    WatchEvent::Error(status) => {
+                        return Err(Error::from_kubernetes(kube::Error::Api(status)));
+                    }
+                };
+            version = object.resource_version().unwrap_or(version);
+            self.send(Update::Changed(change(compact(object)?))).await;
+        }
+
+        if began.elapsed() < WATCH_DURATION / 2 {
+            return Err(Error::KubernetesUnreachable("the watch has ended early".into()));
+        }
+        Ok(version)
+    }
+
+    async fn send(&self, update: Update<T>) {
+        // The supervisor only drops the receiver together with this task.
+        let _closed = self.updates.send(update).await;
+    }
+}

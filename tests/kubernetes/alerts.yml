@@ -18,10 +18,13 @@ tests:
       - { series: 'causeway_controller_leader{datacenter="dc1",pod="b"}', values: 0x9 }
       - { series: 'causeway_controller_connected{datacenter="dc1",pod="a"}', values: 0x9 }
       - { series: 'causeway_controller_connected{datacenter="dc1",pod="b"}', values: 0x9 }
+      - { series: 'causeway_controller_confirmed{datacenter="dc1",pod="a"}', values: 0x9 }
+      - { series: 'causeway_controller_confirmed{datacenter="dc1",pod="b"}', values: 0x9 }
       - { series: 'causeway_controller_warnings{datacenter="dc1",pod="a"}', values: 2x9 }
     promql_expr_test:
       - expr: *firing
         eval_time: 6m
         exp_samples:
           - { labels: '{alertname="CausewayControllerDisconnected"}', value: 1 }
+          - { labels: '{alertname="CausewayControllerUnconfirmed"}', value: 1 }
           - { labels: '{alertname="CausewayControllerWarnings"}', value: 1 }

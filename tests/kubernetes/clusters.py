@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from commands import HERE, shell, wait_for
+from traffic import fetch
 
 PLAIN_ADDRESS = "10.77.0.254"
 
@@ -63,6 +64,22 @@ class Cluster:
         )
         self.kubectl(f"-n {namespace} rollout status deployment/web")
 
+    def replace_pods(self) -> None:
+        """Deploys the application again, and returns when the old pods have stopped."""
+        self.kubectl("rollout restart deployment/web")
+        self.wait_for_pods()
+
+    def scale(self, replicas: int, namespace: str = "default") -> None:
+        self.kubectl(f"-n {namespace} scale deployment/web --replicas={replicas}")
+        self.wait_for_pods(namespace)
+
+    def wait_for_pods(self, namespace: str = "default") -> None:
+        self.kubectl(f"-n {namespace} rollout status deployment/web")
+        path = f"/api/v1/namespaces/{namespace}/pods?labelSelector=app=web"
+        wait_for(
+            "the old pods", lambda: all("deletionTimestamp" not in pod["metadata"] for pod in self.api(path)["items"])
+        )
+
     def pods(self) -> dict[str, bool]:
         """Returns whether each pod of the application is ready."""
         pods = self.api("/api/v1/namespaces/default/pods?labelSelector=app=web")["items"]
@@ -104,15 +121,37 @@ class Cluster:
         assert lease["spec"].get("holderIdentity"), "no controller leads"
         return str(lease["spec"]["holderIdentity"])
 
+    def leader_address(self) -> str:
+        return str(self.api(f"/api/v1/namespaces/causeway/pods/{self.leader()}")["status"]["podIP"])
+
     def metric(self, name: str) -> int:
-        address = self.api(f"/api/v1/namespaces/causeway/pods/{self.leader()}")["status"]["podIP"]
-        with urllib.request.urlopen(f"http://{address}:9500/metrics", timeout=5) as response:
+        with urllib.request.urlopen(f"http://{self.leader_address()}:9500/metrics", timeout=5) as response:
             return int(re.findall(rf"(?m)^causeway_controller_{name} (\d+)", response.read().decode())[0])
 
     def controller_requests(self) -> list[str]:
         """Returns all requests of the controller to the API server, such as `patch services`."""
         lines = (self.directory.parent / "logs" / self.name / "audit.log").read_text().split("\n")[:-1]
         return [f"{entry['verb']} {entry['objectRef']['resource']}" for entry in map(json.loads, lines)]
+
+
+DC1, DC2 = Cluster(1), Cluster(2)
+
+
+def settle() -> None:
+    """Repairs the application, and waits until both clusters answer their own callers."""
+    for cluster in DC1, DC2:
+        cluster.repair_pods()
+    wait_for("ready pods", lambda: all([*DC1.pods().values(), *DC2.pods().values()]))
+    wait_for("the leases", lambda: DC1.metric("confirmed") and DC2.metric("confirmed"))
+    for cluster in DC1, DC2:
+        # Accepts the present size, and resets the hold-down time that repeated failures have doubled.
+        cluster.causeway("/v1/federation/failover/return", True)
+    wait_for("the return", lambda: not DC1.imported() and not DC2.imported())
+    wait_for("local answers", lambda: all(fetch(it.url()) == it.name for it in [DC1, DC2] * 5))
+
+
+def wait_until_drainable() -> None:
+    wait_for("a healthy federation", lambda: shell("causeway federation drain -dry-run -expires=1h dc2"))
 
 
 def request(url: str, token: str, tls: ssl.SSLContext, body: object, write_method: str) -> object:

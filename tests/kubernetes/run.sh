@@ -52,7 +52,7 @@ echo 'int pause(void); int main(void) { for (;;) pause(); }' | gcc -static -Os -
 "$repository/lan-agent/kubernetes/image.sh" pause /pause pause:1 >images/pause.tar
 
 # Without the caller's environment, no proxy, token or other cluster can be used by mistake.
-environment=(env -i "PATH=$work/bin:$KUBERNETES_TOOLS/bin:$PATH:/usr/sbin" "HOME=$work/home" PYTHONDONTWRITEBYTECODE=1
+environment=(env -i "PATH=$work/bin:$KUBERNETES_TOOLS/bin:$PATH:/usr/sbin" "HOME=$work/home" PYTHONDONTWRITEBYTECODE=1 "SEED=${SEED:-}"
   "KUBERNETES_TOOLS=$KUBERNETES_TOOLS" "KUBECONFIG=$work/dc1/kubeconfig:$work/dc2/kubeconfig")
 "${environment[@]}" unshare --net --mount --pid --fork --kill-child --mount-proc "$here/network.sh" "$@" &
 namespaces=$!

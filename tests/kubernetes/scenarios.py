@@ -19,11 +19,21 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from clusters import PLAIN_ADDRESS, Cluster, process_with, start_plain_datacenter
+import outages
+import platforms
+from clusters import (
+    DC1,
+    DC2,
+    PLAIN_ADDRESS,
+    Cluster,
+    process_with,
+    settle,
+    start_plain_datacenter,
+    wait_until_drainable,
+)
 from commands import HERE, blocks, follow, shell, wait_for
 from traffic import Traffic, fetch
 
-DC1, DC2 = Cluster(1), Cluster(2)
 SERVICES = 2000
 # The status of a member in the HTTP API.
 ALIVE = 1
@@ -42,7 +52,7 @@ def main() -> None:
         sys.exit(__doc__)
     follow("Before you begin")
     selected = set(names or known)
-    if selected - {"chart", "zones", "quick-start"} and not Path("dc3.json").exists():
+    if selected - {"chart", "zones", "gitops", "quick-start"} and not Path("dc3.json").exists():
         selected.add("install")
     failed = []
     for name in filter(selected.__contains__, known):
@@ -54,25 +64,9 @@ def main() -> None:
                 raise
             failed.append(name)
             result = f"FAILED\n{traceback.format_exc()}"
-        print(f"{name:12} {time.monotonic() - began:4.0f} s  {result}", flush=True)
+        print(f"{name:16} {time.monotonic() - began:4.0f} s  {result}", flush=True)
     if failed:
         sys.exit(f"failed: {', '.join(failed)}; the logs are in reports/kubernetes-logs.tar")
-
-
-def settle() -> None:
-    """Repairs the application, and waits until both clusters answer their own callers."""
-    for cluster in DC1, DC2:
-        cluster.repair_pods()
-    wait_for("ready pods", lambda: all([*DC1.pods().values(), *DC2.pods().values()]))
-    for cluster in DC1, DC2:
-        # Accepts the present size, and resets the hold-down time that repeated failures have doubled.
-        cluster.causeway("/v1/federation/failover/return", True)
-    wait_for("the return", lambda: not DC1.imported() and not DC2.imported())
-    wait_for("local answers", lambda: all(fetch(it.url()) == it.name for it in [DC1, DC2] * 5))
-
-
-def wait_until_drainable() -> None:
-    wait_for("a healthy federation", lambda: shell("causeway federation drain -dry-run -expires=1h dc2"))
 
 
 def knows_all_servers(cluster: Cluster) -> bool:
@@ -151,6 +145,7 @@ def install() -> str:
     start_plain_datacenter()
     for cluster in DC1, DC2:
         cluster.deploy("service=true")
+        cluster.create_service("plain", {}, app="web")
     for heading in "Check the federation", "Let a Service fail over", "Choose a policy":
         follow(heading)
     for cluster in DC1, DC2:
@@ -167,6 +162,7 @@ def install() -> str:
         file.write(block.replace("{", f"{{\n  bind {DC1.address}"))
     wait_for("DNS", lambda: PLAIN_ADDRESS in DC1.kubectl("exec deploy/web -- nslookup -type=a web.service.dc3.consul"))
     settle()
+    wait_for("the path checks", lambda: not re.search(r"Not checked.*dc1", shell("causeway federation ready dc2")))
     assert DC1.kubectl("exec deploy/web -- wget -qO- http://web/") == "dc1"
     return "three datacenters with a CA and ACLs"
 
@@ -289,6 +285,17 @@ def annotations() -> str:
     wait_for("the load balancer", lambda: "10.202.0.250" in DC1.imported())
     with Traffic(DC1.url()) as traffic:
         traffic.wait_until_only("dc2")
+    # On AWS, a load balancer only has a host name.
+    with (DC1.directory / "Corefile").open("a") as file:
+        file.write(
+            f"example.com {{\n  bind {DC1.address}\n  hosts {{\n    10.202.0.251 balancer.example.com\n  }}\n}}\n"
+        )
+    DC2.kubectl("""patch service web-wan -p '{"spec": {"externalIPs": ["10.202.0.251"]}}'""")
+    status = '{"status": {"loadBalancer": {"ingress": [{"hostname": "balancer.example.com"}]}}}'
+    DC2.kubectl(f"patch service web-wan --subresource=status -p '{status}'")
+    wait_for("the host name", lambda: "10.202.0.251" in DC1.imported())
+    with Traffic(DC1.url()) as traffic:
+        traffic.wait_until_only("dc2")
     DC2.kubectl("annotate service web causeway/wan-")
     for cluster in DC1, DC2:
         cluster.kubectl("delete service fixed")
@@ -317,6 +324,9 @@ def teams() -> str:
     DC1.kubectl("annotate service solo causeway/namespaces=other")
     wait_for("the trusted pods", lambda: fetch(DC1.url("solo")) == "dc2")
     wait_for("the end of the finding", lambda: not any("cannot-be-drained" in name for name in DC1.instances()))
+    wait_for(
+        "the end of the marker's tag", lambda: "cannot-be-drained" not in shell("causeway failover status || true")
+    )
     # The new leader needs the last valid annotations to move the traffic back.
     DC1.kubectl("annotate service solo causeway/wan=nodeport")
     DC1.kubectl("-n causeway delete pods -l app.kubernetes.io/component=controller")
@@ -386,6 +396,7 @@ def scale() -> str:
 SCENARIOS = (
     chart,
     zones,
+    platforms.gitops,
     quick_start,
     install,
     failover,
@@ -394,6 +405,15 @@ SCENARIOS = (
     restarts,
     annotations,
     teams,
+    platforms.shares,
+    platforms.autoscaler,
+    outages.dead_controller,
+    outages.stalled_watches,
+    outages.lost_servers,
+    outages.missing_lease,
+    outages.adoption,
+    outages.refusals,
+    outages.random_faults,
     one_of_30,
     scale,
 )

@@ -80,3 +80,6 @@ class Traffic:
     def expect_no_failure(self) -> str:
         assert not self.failures, (self.answers(), self.failures[:20])
         return f"0 of {len(self.results)} requests failed"
+
+    def failed_at(self) -> list[float]:
+        return sorted(moment for moment, answer in self.results if answer.startswith("failed"))

@@ -287,6 +287,7 @@ impl GossipEngine {
         let pool = PoolHash::new(config.scope, &me);
         let record = MemberRecord { stamp: Stamp::first(boot), profile: me };
         let member_list = MemberList::new(config.scope, config.reap_after, record);
+
         Self {
             pool,
             phase: EnginePhase::Active,
@@ -346,6 +347,7 @@ impl GossipEngine {
             }
             (_, GossipInput::PathUp(addr)) => self.path_up(addr, out),
         }
+
         self.advance_queue(out);
     }
 
@@ -608,10 +610,9 @@ impl GossipEngine {
     }
 }
 
-/// Adds a record to a packet. Returns `false` if it does not fit. A record that can't be encoded
-/// counts as added, so that it is not retried.
+/// Adds a record to a packet. Returns `false` if it does not fit.
 fn push(packet: &mut PacketBuilder, record: &MemberRecord) -> bool {
-    record.encode().is_none_or(|bytes| packet.push(&bytes))
+    packet.push(&record.encode())
 }
 
 fn schedule(after: Duration, cause: TimerCause, out: &mut Vec<GossipOutput>) {

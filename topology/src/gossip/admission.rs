@@ -151,6 +151,7 @@ impl RejectedNodes {
             known.reason = reason.clone();
             return is_new;
         }
+
         self.0.retain(|at, known| *at != addr && now.saturating_sub(known.last) < REJECTION_TTL);
         let is_full = self.0.len() >= REJECTIONS_MAX;
         if is_full
@@ -201,6 +202,7 @@ impl GossipEngine {
             self.invalid_messages += 1;
             return Ok(self.export());
         };
+
         let node = self.sender_of(&read.entries, peer).cloned();
         if let Some(node) = &node
             && let Some(reason) = self.check_admission(node, peer, members)?
@@ -212,6 +214,7 @@ impl GossipEngine {
             }
             return Ok(answer);
         }
+
         if node.is_none() {
             read.removals.clear();
             for entry in std::mem::take(&mut read.entries) {
@@ -274,6 +277,7 @@ impl GossipEngine {
         if self.is_rejected() {
             return Err(NotJoined);
         }
+
         let profile = &node.profile;
         if profile.role != peer.role || peer.names_node(&profile.name) == Some(false) {
             return Ok(Some(JoinRejection::OtherCertificate { holder: peer.to_string() }));
@@ -281,6 +285,7 @@ impl GossipEngine {
         if let Some(rejection) = self.member_list.rejection(node) {
             return Ok(Some(rejection));
         }
+
         let own = &self.member_list.me().member.profile;
         if profile.addr == own.addr {
             return Ok(Some(JoinRejection::AddressTaken {
@@ -288,15 +293,18 @@ impl GossipEngine {
                 addr: own.addr,
             }));
         }
+
         let is_member = self.member_list.is_member(node.identity());
         if let Some(conflict) = conflict_in_other_segment(profile, is_member, members) {
             return Ok(Some(conflict));
         }
+
         let Some(holder) = self.member_list.duplicate_of(node) else {
             let failed = self.member_list.failed_server(profile.id);
             let copy = failed.filter(|server| server.addr != profile.addr && self.is_copy(node));
             return Ok(copy.map(|server| JoinRejection::OutdatedCopy { node: server.name.clone() }));
         };
+
         let me = self.member_list.me();
         let is_me = holder.member.profile.addr == me.member.profile.addr;
         if is_me

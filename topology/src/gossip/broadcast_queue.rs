@@ -17,6 +17,7 @@ impl BroadcastQueue {
     /// Queues a member's record for `copies` transmissions, in front of all others. This replaces
     /// an earlier entry for the member. If the queue is full, the last name is dropped.
     pub(crate) fn add(&mut self, key: &str, copies: usize) {
+        debug_assert!(copies > 0, "a queued record has at least one transmission left");
         self.queue.retain(|(queued, _)| queued != key);
         self.queue.push_front((key.to_owned(), copies));
         self.queue.truncate(QUEUE_MAX);

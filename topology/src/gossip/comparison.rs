@@ -131,6 +131,7 @@ impl GossipEngine {
         let Some(theirs) = theirs.filter(|_| members > WHOLE_LIST_MAX) else {
             return self.export();
         };
+
         let mut summary = self.recent_summary();
         if summary.digest == theirs.digest {
             summary.list = None;
@@ -144,6 +145,7 @@ impl GossipEngine {
         } else {
             summary = ListSummary { list: None, is_deferred: true, ..summary };
         }
+
         // The answer includes the server's record of the node, which the node may have to refute.
         let known =
             node.and_then(|node| self.member_list.get(&self.config.scope.key(&node.profile)));
@@ -164,6 +166,7 @@ impl GossipEngine {
         let sender = answer.entries.iter().find(|entry| entry.is_sender && summary.is_some());
         let server: Option<MemberProfile> = sender.map(|entry| entry.record.profile.clone());
         let ListSummary { members, list, is_deferred, .. } = summary.unwrap_or_default();
+
         let has_list = list.is_some();
         if let Some(list) = list {
             let list = inflate(&list, LIST_LEN_MAX).map_err(|_| MalformedMessage)?;
@@ -171,9 +174,11 @@ impl GossipEngine {
             list.entries.append(&mut answer.entries);
             answer = list;
         }
+
         let theirs: BTreeSet<u64> = answer.entries.iter().map(StateEntry::fingerprint).collect();
         self.comparisons.awaited = members;
         self.merge_state(answer, NodeRole::Server, out);
+
         if is_deferred {
             self.pulls.next = self.now + jittered(self.list_retry_interval(), &mut self.rng);
         } else if let Some(server) = server.filter(|_| !was_follow_up) {

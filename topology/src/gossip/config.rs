@@ -180,6 +180,7 @@ impl GossipConfig {
         let copies = u8::try_from(transmit_limit(members)).unwrap_or(u8::MAX);
         let periodic =
             |frequency, num_members| Some(foca::PeriodicParams { frequency, num_members });
+
         foca::Config {
             probe_period: self.probe_period,
             probe_rtt: self.probe_rtt,

@@ -123,6 +123,7 @@ impl Driver {
             PoolScope::Wan => profile.name.wan_name(&profile.dc),
         };
         let member = |member: &PoolMember| name(&member.profile);
+
         match event {
             GossipEvent::Joined(joined) => {
                 info!(%pool, member = member(joined), addr = %joined.profile.addr, "member joined");

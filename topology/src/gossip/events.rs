@@ -272,6 +272,7 @@ impl EventGossip {
         let Some(packet) = EventPacket::decode(packet) else { return outcome };
         let Some(sender) = presence(packet.sender) else { return outcome };
         self.clock = self.clock.max(packet.clock);
+
         match packet.content {
             EventContent::Events(records) => {
                 for record in records {

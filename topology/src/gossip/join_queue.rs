@@ -63,6 +63,17 @@ pub(super) struct JoinQueue {
     queued_until: Duration,
 }
 
+impl JoinQueue {
+    fn assert_invariants(&self) {
+        debug_assert!(self.turns.len() <= TURNS_MAX, "at most TURNS_MAX clients have a turn");
+        debug_assert!(
+            self.waiting.is_empty() || self.turns.len() == TURNS_MAX,
+            "clients wait only while all turns are taken"
+        );
+        debug_assert_eq!(self.waiting.len(), self.is_waiting.len(), "each client is queued once");
+    }
+}
+
 impl GossipEngine {
     /// Tells whether a server has asked this node to wait for its admission. Stays `true` for 10 s
     /// after the wait, but only while this node knows no other live member.
@@ -87,6 +98,7 @@ impl GossipEngine {
             queue.turns.entry(client).or_insert(self.now + TURN_TIME);
             return;
         }
+
         if queue.waiting.len() < MEMBERS_MAX && queue.is_waiting.insert(client) {
             queue.waiting.push_back(client);
         }
@@ -102,6 +114,7 @@ impl GossipEngine {
         let members = &self.member_list;
         let now = self.now;
         self.join_queue.turns.retain(|client, until| now < *until && !members.is_member(*client));
+
         while self.join_queue.turns.len() < TURNS_MAX
             && let Some(client) = self.join_queue.waiting.pop_front()
         {
@@ -111,6 +124,8 @@ impl GossipEngine {
                 self.send_wait(client.addr, 0, out);
             }
         }
+
+        self.join_queue.assert_invariants();
     }
 
     /// Handles a `Wait` packet: postpones the calls for admission by `seconds`, or resumes them if
@@ -128,6 +143,7 @@ impl GossipEngine {
             self.seeds.contains_key(&server) || self.member_list.known_boot(server).is_some();
         let wait = usize::from(seconds).min(1 + MEMBERS_MAX / EXPECTED_PER_SECOND);
         let until = now + Duration::from_secs(wait as u64);
+
         match (seconds, queue.waits_until) {
             _ if !was_asked || now < queue.turn_until => return,
             (0, Some(_)) => {
@@ -137,6 +153,7 @@ impl GossipEngine {
             (1.., None) => queue.waits_until = Some(until),
             (0, None) | (1.., Some(_)) => return,
         }
+
         queue.queued_until = until + ADMISSION_TIME;
         self.next_call = until;
         self.call_contacts(out);

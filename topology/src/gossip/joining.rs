@@ -104,6 +104,7 @@ impl GossipEngine {
         out: &mut Vec<GossipOutput>,
     ) {
         self.correct_outdated_sender(from, packet.swim, out);
+
         match packet.kind {
             PacketKind::Hello(reached) => {
                 let sender = packet.records.first().and_then(|bytes| MemberRecord::decode(bytes));
@@ -125,6 +126,7 @@ impl GossipEngine {
                     // it about the restart, after which this node may need its member list.
                     self.send_own_record(from, out);
                 }
+
                 if let Some(ack) =
                     self.swim.acknowledge(packet.swim).filter(|_| !self.is_rejected())
                 {
@@ -136,6 +138,7 @@ impl GossipEngine {
                     out.push(GossipOutput::Send { to: from, data });
                     self.note_missed_updates();
                 }
+
                 // Behind NAT, members send from unknown addresses, so records about known members
                 // are merged even from such a packet.
                 for record in packet.records.iter().filter_map(|bytes| MemberRecord::decode(bytes))
@@ -210,6 +213,7 @@ impl GossipEngine {
         if !is_callable || known.is_some_and(|known| known.boot == boot) {
             return;
         }
+
         if known.is_none() && self.contacts.len() >= CONTACTS_MAX {
             count_overflow("server_contacts");
             // An isolated node never gives up on its contacts, even if they were replaced long ago.
@@ -244,15 +248,18 @@ impl GossipEngine {
             };
             !is_member && (is_alone || contact.calls < CALLS_MAX)
         });
+
         if self.now < self.next_call {
             return;
         }
+
         let is_queued = self.is_queued();
         let due = self.contacts.values_mut().filter(|contact| contact.not_before <= self.now);
         // Ties go to the preferred server, because the agent needs a connection to it anyway.
         let best = due.min_by_key(|contact| {
             (contact.failures, contact.calls, rank(self.seed, contact.profile.name.as_str()))
         });
+
         if let Some(contact) = best {
             contact.calls = contact.calls.saturating_add(1);
             // Servers that queue nodes are busy, and take longer to respond.
@@ -263,6 +270,7 @@ impl GossipEngine {
             };
             out.push(GossipOutput::Pull { from: contact.profile.clone() });
             self.next_call = self.now + jittered(interval, &mut self.rng);
+
             // The call counts as a pull. Another one follows soon, because gossip misses some nodes
             // when many join at the same time.
             let next_pull = self.now + jittered(PULL_RETRY, &mut self.rng);

@@ -17,6 +17,7 @@
 
 mod cluster_conflicts;
 mod duplicates;
+mod invariants;
 mod reaping;
 mod removed_datacenters;
 mod status;
@@ -91,6 +92,13 @@ impl MemberEntry {
         Self { member, stamp, reap_at: None, silent_since: None, presence: None, reported }
     }
 
+    /// Creates the entry of a member that has not joined yet: users do not see it, and it does not
+    /// count as alive. [`MemberList::update_status`] makes it join.
+    fn absent(record: &MemberRecord) -> Self {
+        let member = PoolMember { profile: record.profile.clone(), status: MemberStatus::Left };
+        Self::new(member, record.stamp, ReportedState::Unreported)
+    }
+
     /// Tells whether the member is visible to users. Pruned members are only kept to remember that
     /// they were pruned.
     fn is_reported(&self) -> bool {
@@ -121,6 +129,7 @@ impl MemberEntry {
             return (reported != ReportedState::Unreported)
                 .then(|| GossipEvent::Reaped(self.member.clone()));
         }
+
         let make: fn(PoolMember) -> GossipEvent = match (self.reported, status) {
             (ReportedState::Current(reported), status) if reported == status => return None,
             (ReportedState::Outdated(reported), status) if reported == status => {
@@ -136,6 +145,7 @@ impl MemberEntry {
             (_, MemberStatus::Left) => GossipEvent::Left,
             (_, MemberStatus::Failed) => GossipEvent::Failed,
         };
+
         self.reported = ReportedState::Current(status);
         Some(make(self.member.clone()))
     }
@@ -201,6 +211,7 @@ impl MemberList {
         let servers = (me.profile.role == NodeRole::Server).then(|| key.clone());
         let member = PoolMember { profile: me.profile, status: MemberStatus::Alive };
         let entry = MemberEntry::new(member, me.stamp, ReportedState::Current(MemberStatus::Alive));
+
         Self {
             scope,
             own_key: key.clone(),
@@ -232,6 +243,7 @@ impl MemberList {
             entry.member = PoolMember { profile: record.profile, status };
             entry.stamp = record.stamp;
         }
+        self.assert_invariants();
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<&MemberEntry> {
@@ -375,12 +387,13 @@ impl MemberList {
         if let Some(rejection) = self.rejection(record) {
             return RecordOutcome::Rejected(rejection);
         }
-        if let Some(accepted) = self.check_cluster(record, now) {
-            return accepted;
+        if let Some(outcome) = self.check_cluster(record, now) {
+            return outcome;
         }
-        if let Some(accepted) = self.check_duplicate(record) {
-            return accepted;
+        if let Some(outcome) = self.check_duplicate(record) {
+            return outcome;
         }
+
         let key = self.scope.key(&record.profile);
         let outcome = match self.entries.get(&key) {
             Some(known) if known.member.profile.id == record.profile.id => {
@@ -391,8 +404,10 @@ impl MemberList {
             None if record.stamp.leave_state != LeaveState::Stays => Some(RecordOutcome::Stale),
             None => Some(RecordOutcome::Rejected(JoinRejection::PoolFull)),
         };
+
         outcome.unwrap_or_else(|| {
             let displaced = self.insert(&key, record);
+            self.assert_member_invariants(&key);
             RecordOutcome::Accepted { key, displaced }
         })
     }
@@ -439,6 +454,7 @@ impl MemberList {
             // node whose clock was ahead, and must be refuted.
             return self.is_me(known).then_some(RecordOutcome::Own);
         }
+
         match (self.is_in_use(known), self.answers_elsewhere(known, record)) {
             (true, true) => Some(RecordOutcome::Rejected(known.conflict(record))),
             (true, false) => Some(RecordOutcome::Stale),
@@ -494,11 +510,14 @@ impl MemberList {
     /// Stores a record. If its member takes over the address from another member, returns the name
     /// of that other member.
     fn insert(&mut self, key: &str, record: &MemberRecord) -> Option<String> {
+        debug_assert!(key != self.own_key, "only this node writes its own record");
+
         let MemberRecord { stamp, ref profile } = *record;
         self.ids.insert(profile.id, key.to_owned());
         if profile.role == NodeRole::Server {
             self.servers.insert(key.to_owned());
         }
+
         match self.entries.get_mut(key) {
             Some(entry) => {
                 let former = entry.member.profile.addr;
@@ -511,15 +530,10 @@ impl MemberList {
                 }
             }
             None => {
-                // `Left` is a placeholder: the caller derives the status before anything is
-                // reported.
-                let member = PoolMember { profile: profile.clone(), status: MemberStatus::Left };
-                self.entries.insert(
-                    key.to_owned(),
-                    MemberEntry::new(member, stamp, ReportedState::Unreported),
-                );
+                self.entries.insert(key.to_owned(), MemberEntry::absent(record));
             }
         }
+
         let owner = self.owners.get(&profile.addr);
         let yields = |owner: &String| {
             *owner != self.own_key

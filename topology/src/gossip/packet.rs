@@ -126,8 +126,7 @@ impl PacketBuilder {
         let mut bytes = BytesMut::with_capacity(len_max);
         bytes.put_u8(VERSION);
         bytes.put_u32(pool.0);
-        // Encoding the kind can't fail.
-        let kind = postcard::to_stdvec(&kind).unwrap_or_default();
+        let kind = postcard::to_stdvec(&kind).expect("plain values can be encoded in memory");
         bytes.put_slice(&kind);
         put_prefixed(&mut bytes, swim);
         Self { bytes, len_max, has_swim: !swim.is_empty(), records: 0 }

@@ -262,10 +262,12 @@ impl GossipEngine {
         if is_amid_burst {
             self.plan_pull_after_changes();
         }
+
         self.pulls.changes = 0;
         self.pulls.signs = 0;
         self.pulls.last = self.now;
         self.pulls.is_unanswered = true;
+
         let interval = if !self.pulls.synced {
             PULL_RETRY
         } else if self.awaits_list() {
@@ -277,6 +279,7 @@ impl GossipEngine {
         if self.pulls.settled > self.now {
             self.pulls.next = self.pulls.next.min(self.pulls.settled);
         }
+
         out.push(GossipOutput::Pull { from });
     }
 

@@ -47,6 +47,7 @@ impl GossipEngine {
         if self.config.scope == PoolScope::Lan && !self.is_from_member(from, &packet) {
             return self.handle_non_member(from, &packet, out);
         }
+
         let sender = swim::sender(packet.swim).map_or(from, |sender| sender.addr);
         self.note_packet(sender);
         let screened = swim::take_updates(packet.swim, |update| self.is_doubtful(update));
@@ -58,9 +59,11 @@ impl GossipEngine {
             }
         }
         self.apply_swim_effects(PacketKind::Plain, out);
+
         for record in &packet.records {
             self.handle_record(sender, record, out);
         }
+
         // The verdicts were taken out of the SWIM message. Like SWIM, this node ignores them if
         // their sender has failed.
         if let Some((_, verdicts)) = screened.filter(|_| self.member_list.responds(sender)) {
@@ -68,6 +71,7 @@ impl GossipEngine {
                 self.check_verdict(verdict, true, out);
             }
         }
+
         self.correct_outdated_sender(from, packet.swim, out);
         match packet.kind {
             PacketKind::Plain | PacketKind::Wait { .. } => {}
@@ -166,6 +170,7 @@ impl GossipEngine {
         let mut dropped = self.member_list.remove_superseded(record, self.now);
         dropped.extend(self.member_list.make_room(record));
         self.report_dropped(dropped, out);
+
         match self.member_list.accept(record, self.now) {
             RecordOutcome::Stale => None,
             RecordOutcome::Own => {
@@ -187,6 +192,7 @@ impl GossipEngine {
                 out.extend(resolved.map(|conflict| {
                     GossipOutput::Event(GossipEvent::ClusterConflictResolved(conflict))
                 }));
+
                 self.update_swim(record.profile.addr, record.stamp, out);
                 self.update_status(&key, out);
                 if let Some(displaced) = displaced {
@@ -306,10 +312,12 @@ impl GossipEngine {
             }));
         }
         self.merge_removals(removals, out);
+
         // Process left members first, so that they are not reported as failed.
         let (present, departed): (Vec<_>, Vec<_>) = entries
             .into_iter()
             .partition(|entry| entry.record.stamp.leave_state == LeaveState::Stays);
+
         let me = self.swim.me();
         let addrs = present.iter().chain(&departed).map(|entry| entry.record.profile.addr);
         let known = self.swim.members_at(addrs);
@@ -323,10 +331,12 @@ impl GossipEngine {
             .filter(|member| member.id().addr != me.addr || *member.id() == me)
             .filter(|member| known.get(&member.id().addr) != Some(member))
             .collect();
+
         let rebroadcast = updates.len() <= REBROADCAST_MAX && !self.awaits_list();
         for entry in departed {
             self.merge_entry(entry, rebroadcast, out);
         }
+
         let (verdicts, updates): (Vec<_>, Vec<_>) = updates.into_iter().partition(|update| {
             !departed_addrs.contains(&update.id().addr) && self.is_doubtful(update)
         });
@@ -335,6 +345,7 @@ impl GossipEngine {
         for verdict in verdicts {
             self.check_verdict(verdict, rebroadcast, out);
         }
+
         for entry in present {
             if sender == NodeRole::Server && !self.member_list.has_record(&entry.record) {
                 // A server's state settles conflicts between duplicates: the node that started
@@ -344,6 +355,7 @@ impl GossipEngine {
             }
             self.merge_entry(entry, rebroadcast, out);
         }
+
         self.report_joined_seeds(out);
     }
 
@@ -363,12 +375,14 @@ impl GossipEngine {
         if silent.is_some() && !self.member_list.has_room_for(&entry.record.profile) {
             return;
         }
+
         if !self.member_list.has_record(&entry.record) {
             let accepted = self.accept_record(&entry.record, out);
             if let Some(key) = accepted.filter(|_| rebroadcast) {
                 self.queue_record(&key, out);
             }
         }
+
         if let Some(silent) = silent {
             // The time until reaping counts from when the sender saw the member go silent.
             // Otherwise each new node would keep the member for the full time again.

@@ -82,8 +82,8 @@ impl MemberRecord {
         record.is_within_limits().then_some(record)
     }
 
-    pub(crate) fn encode(&self) -> Option<Vec<u8>> {
-        postcard::to_stdvec(self).ok()
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(self).expect("plain values can be encoded in memory")
     }
 
     /// Tells whether the number of tags and the lengths of the tags and of the program version are

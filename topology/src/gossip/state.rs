@@ -132,9 +132,9 @@ pub(crate) fn encode<'a>(
     let removals = removals.cloned().map(|removal| EncodedEntry::Removal(RemovalEntry { removal }));
     let summary = summary.map(|summary| EncodedEntry::Summary(SummaryEntry { summary }));
     let encoded: Vec<EncodedEntry> = summary.into_iter().chain(encoded).chain(removals).collect();
+
     let mut bytes = vec![VERSION];
-    // Encoding plain values into memory can't fail.
-    let _written = msgpack::append(&mut bytes, &encoded);
+    msgpack::append(&mut bytes, &encoded).expect("plain values can be encoded in memory");
     bytes.into()
 }
 

@@ -176,9 +176,11 @@ impl GossipEngine {
         let Some(suspicion) = self.suspicions.own.get(&suspect) else { return };
         let incarnation = suspicion.incarnation;
         let confirmations = suspicion.confirmed_by.len();
+        debug_assert!(confirmations <= CONFIRMATIONS, "surplus confirmations are not recorded");
         let minimum = self.config.suspicion_timeout_min(self.size());
         let timeout = minimum.mul_f64(TIMEOUT_FACTORS[confirmations]);
         let end = suspicion.since + self.current_pause().unwrap_or_default() + timeout;
+
         if self.now >= end || !self.is_unrefuted(suspect, incarnation) {
             self.suspicions.own.remove(&suspect);
             let member = self.swim.member(suspect.addr);
@@ -190,12 +192,14 @@ impl GossipEngine {
         if suspicion.is_replaced {
             return schedule(end - self.now, TimerCause::SuspicionCheck(suspect), out);
         }
+
         let alive = self.member_list.others(MemberStatus::Alive).map(|member| member.profile.addr);
         let others = alive.filter(|addr| *addr != suspect.addr);
         for to in others.sample(&mut self.rng, CONFIRMATIONS - confirmations) {
             self.send(to, PacketKind::Verify(suspect.addr), &[], out);
         }
         self.send(suspect.addr, PacketKind::Who, &[], out);
+
         let interval = self.config.probe_period * self.probe_factor();
         schedule(interval.min(end - self.now), TimerCause::SuspicionCheck(suspect), out);
     }

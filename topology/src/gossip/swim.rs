@@ -236,6 +236,7 @@ pub(crate) fn take_updates(
     let (_, after_header) =
         postcard::take_from_bytes::<foca::Header<SwimIdentity>>(message).ok()?;
     let (count, mut rest) = after_header.split_first_chunk()?;
+
     let mut kept = Vec::new();
     let mut taken = Vec::new();
     for _ in 0..u16::from_be_bytes(*count) {
@@ -250,6 +251,7 @@ pub(crate) fn take_updates(
     if taken.is_empty() {
         return None;
     }
+
     let header = &message[..message.len() - after_header.len()];
     let count = u16::try_from(kept.len()).ok()?.to_be_bytes();
     Some(([header, &count, &kept.concat(), rest].concat(), taken))
@@ -259,8 +261,7 @@ pub(crate) fn take_updates(
 pub(crate) fn failure_notice(from: SwimIdentity, to: SwimIdentity) -> Vec<u8> {
     let header =
         foca::Header { src: from, src_incarnation: 0, dst: to, message: foca::Message::TurnUndead };
-    // Encoding plain values into memory can't fail.
-    postcard::to_stdvec(&header).unwrap_or_default()
+    postcard::to_stdvec(&header).expect("plain values can be encoded in memory")
 }
 
 pub(crate) fn new_member(

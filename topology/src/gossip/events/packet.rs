@@ -87,8 +87,7 @@ impl EventRecord<'_> {
 
 impl<'a> EventPacket<'a> {
     pub(super) fn encode(&self) -> Bytes {
-        // Encoding to memory can't fail.
-        let body = postcard::to_stdvec(self).unwrap_or_default();
+        let body = postcard::to_stdvec(self).expect("plain values can be encoded in memory");
         [&[MAGIC, VERSION], body.as_slice()].concat().into()
     }
 

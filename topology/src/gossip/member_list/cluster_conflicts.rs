@@ -174,6 +174,7 @@ impl MemberList {
             let responds = self.peers.get(addr).is_some_and(|peer| peer.active);
             stored.silent_since = (!responds).then(|| stored.silent_since.unwrap_or(now));
         }
+
         let is_resolved = |stored: &ConflictEntry| {
             let silent =
                 stored.silent_since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
@@ -185,6 +186,7 @@ impl MemberList {
             .filter(|(_, stored)| is_resolved(stored))
             .map(|(addr, stored)| (*addr, stored.silent_since.is_none()))
             .collect();
+
         let responding =
             resolved.iter().filter(|(addr, responds)| *responds && !self.owners.contains_key(addr));
         self.unknown.extend(responding.map(|(addr, _)| *addr));

@@ -100,6 +100,7 @@ impl MemberList {
             }
             dropped.extend(self.remove(&key));
             self.owners.retain(|_, owner| *owner != key);
+            self.assert_invariants();
         }
         dropped
     }

@@ -31,11 +31,14 @@ impl MemberList {
             let is_lost = *status == MemberStatus::Failed && !live.contains(&profile.dc);
             !is_lost && entry.reap_at.is_some_and(|at| at <= now)
         };
+
         let due: Vec<MemberEntry> =
             self.entries.extract_if(.., |_, entry| is_due(entry)).map(|(_, entry)| entry).collect();
         self.owners.retain(|_, owner| self.entries.contains_key(owner));
         self.ids.retain(|_, owner| self.entries.contains_key(owner));
         self.servers.retain(|key| self.entries.contains_key(key));
+
+        self.assert_all_invariants();
         due.into_iter().filter(MemberEntry::is_reported).map(|entry| entry.member).collect()
     }
 
@@ -53,6 +56,7 @@ impl MemberList {
         {
             return None;
         }
+
         count_overflow("pool_members");
         let clients =
             self.entries.iter().filter(|(_, entry)| entry.member.profile.role == NodeRole::Client);
@@ -67,6 +71,8 @@ impl MemberList {
         if self.ids.get(&profile.id) == Some(&key) {
             self.ids.remove(&profile.id);
         }
+
+        self.assert_invariants();
         Some(dropped)
     }
 

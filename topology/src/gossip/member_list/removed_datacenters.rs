@@ -58,6 +58,7 @@ impl MemberList {
         let keys: Vec<String> = selected.map(|(key, _)| key.clone()).collect();
         let dropped = keys.iter().filter_map(|key| self.remove(key)).collect();
         self.owners.retain(|_, owner| self.entries.contains_key(owner));
+        self.assert_invariants();
         dropped
     }
 

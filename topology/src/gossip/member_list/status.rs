@@ -36,14 +36,17 @@ impl MemberList {
         if key == self.own_key {
             return None;
         }
+
         let status = self.derive_status(key, self.entries.get(key)?);
         let entry = self.entries.get_mut(key)?;
         let was_alive = entry.member.is_alive();
         entry.member.status = status;
+
         let answers = matches!(status, MemberStatus::Alive | MemberStatus::Leaving);
         entry.reap_at = (!answers).then(|| entry.reap_at.unwrap_or_else(|| now + self.reap_after));
         entry.silent_since = (!answers).then(|| entry.silent_since.unwrap_or(now));
         let event = entry.take_event();
+
         let is_alive = status == MemberStatus::Alive;
         if is_alive && !was_alive {
             entry.presence.get_or_insert_with(|| MemberPresence::new(now)).return_at(now);
@@ -53,6 +56,8 @@ impl MemberList {
             self.alive -= 1;
             self.retry_rejected();
         }
+
+        self.assert_member_invariants(key);
         event
     }
 

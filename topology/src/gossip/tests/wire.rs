@@ -24,7 +24,7 @@ fn the_packet_format_is_stable() {
     let profile = profile("s1", "dc1", 1);
     let pool = PoolHash::new(GossipConfig::lan().scope, &profile);
     let stamp = Stamp { boot: 1_000, version: 2, leave_state: LeaveState::Stays };
-    let record = MemberRecord { stamp, profile }.encode().unwrap();
+    let record = MemberRecord { stamp, profile }.encode();
     let mut packet = PacketBuilder::new(pool, PacketKind::Hello(addr(0)), b"swim", 200);
     packet.push(&record);
     expect![[r#"\x01ak\xba\xbe\x01\x00\n\x00\x00\x00\xed@\x00\x04swim\x004\xe8\x07\x02\x00\x02s1\x10\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x02\x03dc1\x00\x00\n\x00\x00\x01\xed@\x01\x00\n\x00\x00\x01\xec@\x00\x050.1.0\x00"#]].assert_eq(&text(&packet.finish()));
@@ -147,7 +147,7 @@ fn unreadable_packet_records_are_skipped() {
     let pool = PoolHash::new(GossipConfig::lan().scope, &profile("s1", "dc1", 1));
     let record = |name: &str, number| {
         let profile = profile(name, "dc1", number);
-        MemberRecord { stamp: Stamp::first(1_000), profile }.encode().unwrap()
+        MemberRecord { stamp: Stamp::first(1_000), profile }.encode()
     };
     let mut packet = PacketBuilder::new(pool, PacketKind::Plain, b"", 400);
     // The role is the byte after the datacenter.

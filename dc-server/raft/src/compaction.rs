@@ -147,6 +147,7 @@ impl LogCompactor {
         while self.requests.changed().await.is_ok() {
             let CompactionRequest { is_snapshot_due, snapshot, obsolete } =
                 *self.requests.borrow_and_update();
+
             // Wait until openraft has registered the new snapshot. Until then, it would neither
             // start another snapshot nor purge the entries that this one replaces.
             let is_known = |now: &RaftMetrics<TypeConfig>| {
@@ -155,6 +156,7 @@ impl LogCompactor {
             if metrics.wait_for(is_known).await.is_err() {
                 break;
             }
+
             if obsolete > removed {
                 raft.trigger().purge_log(obsolete).await?;
                 removed = obsolete;

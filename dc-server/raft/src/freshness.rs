@@ -101,11 +101,13 @@ impl StateFreshness {
             // Leaders of older versions include no send time.
             return received;
         }
+
         let CommitReports { start, transit, .. } = &mut *self.0.lock();
         let known = transit.take().filter(|transit| transit.leader == leader);
         let new =
             TransitTimes { leader, first: received, fastest: [i128::MAX; 2], since: received };
         let transit = transit.insert(known.unwrap_or(new));
+
         let received_us =
             received.saturating_duration_since(transit.first).as_micros().cast_signed();
         let transit_us = received_us - i128::from(sent_us);
@@ -114,6 +116,7 @@ impl StateFreshness {
             transit.since = received;
         }
         transit.fastest[1] = transit.fastest[1].min(transit_us);
+
         let delay = transit_us - transit.fastest[0].min(transit.fastest[1]);
         let delay = Duration::from_micros(u64::try_from(delay).unwrap_or(u64::MAX));
         let is_calibrated = received.saturating_duration_since(transit.first) >= CALIBRATION_TIME;

@@ -130,6 +130,7 @@ impl InboundMessages {
         let (term, leader_id) = append.leader();
         let lacks_quorum = append.lacks_quorum;
         let sent = self.freshness.estimate_sent((term, leader_id), append.sent_us, received);
+
         let request = append.into_request();
         let leader_commit = request.leader_commit;
         let result = self.raft.append_entries(request).await.map_err(|fatal| {
@@ -138,6 +139,7 @@ impl InboundMessages {
             self.leader_contact.record(leader_id, received, lacks_quorum);
             stopped(fatal)
         })?;
+
         let answer = AppendResponse::from(result);
         if !matches!(answer, AppendResponse::HigherVote(_)) {
             self.leader_contact.record(leader_id, received, lacks_quorum);

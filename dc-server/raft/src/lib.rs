@@ -221,6 +221,7 @@ impl Raft {
             freshness: freshness.clone(),
         };
         let run = RaftRun::start(&context, 0).await?;
+
         let (leadership_sender, leadership) = status::leadership_watch(&run.raft);
         let current = Arc::new(ArcSwap::from_pointee(run));
         let stop = CancellationToken::new();
@@ -231,6 +232,7 @@ impl Raft {
             stop: stop.clone(),
         };
         tokio::spawn(supervisor.run());
+
         Ok(Self {
             id,
             timing,
@@ -303,6 +305,7 @@ impl Raft {
                 return Err(RaftError::NotLeader { leader: None });
             }
         }
+
         let started = Instant::now();
         let deadline = started + NEW_LEADER_WAIT;
         let mut delays = NEW_LEADER_BACKOFF.delays();
@@ -312,6 +315,7 @@ impl Raft {
             let command = LogCommand { stamp_ms, ..command.clone() };
             // Boxed, because this large future would otherwise enlarge the future of every request.
             let result = Box::pin(run.raft.client_write(command)).await;
+
             let forward = match result {
                 Ok(result) => {
                     // Everything that was acknowledged before this write precedes it in the log, so
@@ -359,6 +363,7 @@ impl Raft {
             }
             ReadConsistency::Index => ReadPolicy::ReadIndex.into(),
         };
+
         let deadline = Instant::now() + NEW_LEADER_WAIT;
         let mut delays = NEW_LEADER_BACKOFF.delays();
         loop {

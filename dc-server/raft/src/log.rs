@@ -79,6 +79,7 @@ impl LogStore {
         let (requests, received) = unbounded_channel();
         let (reply, opened) = oneshot::channel();
         let closed = CancellationToken::new();
+
         let log_disk = disk.clone();
         let sender = requests.clone();
         let writer_health = health.clone();
@@ -98,10 +99,12 @@ impl LogStore {
                 Err(error) => drop(reply.send(Err(error))),
             }
         };
+
         let io_error = |source| DiskError::Io { path: disk.location(""), source };
         disk.run(Box::pin(run)).map_err(io_error)?;
         let panicked = |_| io_error(io::Error::other("the thread that opens the log has crashed"));
         opened.await.map_err(panicked)??;
+
         let recent = Arc::default();
         let progress = FlushProgress::default();
         Ok(Self { pace: None, id, requests, recent, progress, health, closed })

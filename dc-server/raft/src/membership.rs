@@ -75,6 +75,7 @@ impl Raft {
         if group.is_in_use(&self.view.load()) {
             return Ok(());
         }
+
         let is_outdated = |server: &RaftServer| {
             server.id != self.id && !self.transport.knows_commands(server.id, group)
         };
@@ -83,6 +84,7 @@ impl Raft {
         if names.is_empty() {
             return Ok(());
         }
+
         if !self.is_leader() {
             // Only the leader refuses: this server may not have heard from all others yet.
             return Err(RaftError::NotLeader { leader: None });
@@ -229,6 +231,7 @@ impl Raft {
                 None => "no other voter responds".to_owned(),
             })
         })?;
+
         let mut leadership = self.leadership();
         // The successor can be elected before the lease has expired, so the lease is invalid from
         // now on.
@@ -237,6 +240,7 @@ impl Raft {
         self.transferred_term.store(term, Ordering::Release);
         let triggered = run.raft.trigger().transfer_leader(successor.id).await;
         triggered.map_err(|fatal| self.fatal(&run, &fatal))?;
+
         let taken_over = leadership.wait_for(|status| status.leader == Some(successor.id));
         match timeout(TRANSFER_TIMEOUT, taken_over).await {
             Ok(Ok(_)) => {

@@ -316,6 +316,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         rpc.entries.truncate(sent_len);
         let len: usize = rpc.entries.iter().map(entry_size).sum();
         let timeout = STORE_TIMEOUT + processing_time(len as u64);
+
         let previous = rpc.prev_log_id;
         let last = rpc.entries.last().map(RaftEntry::log_id).or(previous);
         // Taken before the check below, so that the state is at least as fresh as this time.
@@ -323,6 +324,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         let unsure = self.network.local_leader.is_uncertain(rpc.leader_commit);
         let message =
             AppendMessage::new(rpc, sent_us, unsure, self.network.local_leader.lacks_quorum());
+
         let acknowledged = self.network.local_leader.acknowledged_by(self.id);
         let response: AppendResponse = self.call(APPEND, &message, timeout).await?;
         if matches!(response, AppendResponse::Conflict) && previous <= acknowledged {
@@ -330,6 +332,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             let index = acknowledged.map(|id| id.index);
             warn!(%server, index, "a server has lost log entries that it had acknowledged; sending them again. Check whether its disk was reverted, or ignores flushes");
         }
+
         let invalid = || unreachable_at(&self.peer, "conflict before the first entry").into();
         response.into_result(previous, last).ok_or_else(invalid)
     }

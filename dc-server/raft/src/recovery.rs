@@ -85,6 +85,7 @@ pub async fn recover(
         let path = path.clone();
         move |source| RecoveryError::File { action, path, source }
     };
+
     let text = match fs::metadata(&file) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Ok(found) if found.len() > LEN_MAX => {
@@ -95,11 +96,14 @@ pub async fn recover(
     let text = text.map_err(error("read"))?;
     let peers = peers_file::parse(text::decode(text).as_bytes(), me.id)
         .map_err(|reason| RecoveryError::Invalid { path: path.clone(), reason })?;
+
     let own = RaftNode::of(me).unwrap_or_else(|| RaftNode::new(me.name.clone(), me.addr));
     let membership = replace_membership((me.id.raft_id(), &own), disk, &peers).await?;
+
     fs::remove_file(&file)
         .and_then(|()| fs::File::open(dir)?.sync_all())
         .map_err(error("remove"))?;
+
     let servers: Vec<String> = membership.nodes().map(|(_, node)| node.to_string()).collect();
     let servers = servers.join(", ");
     tracing::warn!(%path, servers, "replaced the Raft membership and removed the file");
@@ -172,6 +176,7 @@ async fn last_membership_change(
     // A clone of the state is cheap.
     let mut state = base.state.clone();
     let mut point = base;
+
     let mut entries = pin!(log.entries_stream(start..end).await);
     while let Some(entry) = entries.try_next().await? {
         let id = entry.log_id();

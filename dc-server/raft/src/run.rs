@@ -75,6 +75,7 @@ impl RaftRun {
             context;
         let health = RunHealth::default();
         let end_guard = health.end_with_guard();
+
         let unreadable = |source| DiskError::Io { path: disk.location(""), source };
         let mut log = LogStore::open(config.id, disk, health.clone()).await?;
         let stored = log.stored_state().await.map_err(unreadable)?;
@@ -82,12 +83,14 @@ impl RaftRun {
         let restored = store.restore(&stored).await?;
         let snapshot = restored.as_ref().and_then(|(meta, _)| meta.last_log_id);
         log.start_after(snapshot).await.map_err(unreadable)?;
+
         let progress = log.progress.clone();
         let log_closed = log.closed.clone();
         let (meter, compactor) = compaction::channel(config.snapshot_entries);
         let state_machine =
             StateMachine::new(view.clone(), store.clone(), health.clone(), restored, meter);
         let machine_stopped = state_machine.stopped();
+
         let metrics = network::RaftMetricsCell::default();
         let local_leader = LocalLeader::new(timing, metrics.clone(), freshness.clone());
         let transport = transport.clone();
@@ -101,6 +104,7 @@ impl RaftRun {
             pace: pace.clone(),
             known_commit: known_commit.clone(),
         };
+
         let mut openraft_config = timing.openraft_config()?;
         // A server that has never voted or written cannot have granted a lease.
         let may_have_lease = stored.vote.is_some() || stored.last.is_some();
@@ -110,10 +114,12 @@ impl RaftRun {
         let raft = Runtime::seeded(config.seed.wrapping_add(number), started)
             .await
             .map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+
         // This cannot fail, because nothing else fills the cell.
         let _ = metrics.set(raft.metrics());
         let metrics = raft.metrics();
         spawn_compactor(compactor, &raft, health.clone());
+
         let votes_from = delay_elections(&raft, may_have_lease.then(|| timing.follower_lease()));
         let inbound = InboundMessages {
             id: config.id,
@@ -163,6 +169,7 @@ impl RaftRun {
             if let Err(error) = finished {
                 tracing::warn!(%error, "Raft did not stop cleanly");
             }
+
             health.end();
             log_closed.cancelled().await;
             machine_stopped.cancelled().await;

@@ -100,6 +100,7 @@ impl StateMachine {
     ) -> io::Result<ApplyResult> {
         let id = entry.log_id();
         self.log.record(&entry);
+
         let applied = match entry.payload {
             EntryPayload::Normal(command) => self
                 .state
@@ -115,8 +116,10 @@ impl StateMachine {
                 ApplyResult::Nothing
             }
         };
+
         self.last_applied = Some(id);
         batch.len += 1;
+        debug_assert_eq!(self.state.applied(), id.index, "every entry advances the state's index");
         Ok(applied)
     }
 
@@ -135,6 +138,7 @@ impl StateMachine {
             self.log.record_restore(self.state.applied());
         }
         self.log.request_snapshot(self.store.newest_len());
+
         let is_newer = self.state.applied() > self.view.load().applied();
         if is_newer && batch.touched.replaced {
             // A user has restored a snapshot, so all readers have to read the state again.
@@ -142,6 +146,11 @@ impl StateMachine {
         } else if is_newer {
             self.view.publish(self.state.clone());
         }
+        debug_assert!(
+            self.view.load().applied() >= self.state.applied(),
+            "readers see a write before it is acknowledged"
+        );
+
         // The writers get their responses first, because waking a thousand watchers would delay
         // them.
         for (responder, applied) in batch.responses {

@@ -331,6 +331,7 @@ impl Raft {
         let membership = &metrics.membership_config;
         let voters: Vec<u64> = membership.voter_ids().collect();
         let last = metrics.last_log_index.unwrap_or(0);
+
         let progress = |id: &u64| {
             let matched = metrics.replication.as_ref()?.get(id).copied();
             if *id == self.id {
@@ -343,6 +344,7 @@ impl Raft {
             let contact = self.last_response(&metrics, *id);
             Some(LogProgress { term, index, lag: last.saturating_sub(index), contact })
         };
+
         let server = |(id, logged): (&u64, &RaftNode)| {
             let RaftNode { name, addr, .. } = self.transport.locate(*id, logged);
             let voter = voters.contains(id);
@@ -395,6 +397,7 @@ impl Raft {
             None => 0,
             Some(_) => others().filter(|id| !self.is_responsive(&metrics, *id)).count(),
         };
+
         RaftStatus {
             role: role(metrics.state),
             term: metrics.current_term,

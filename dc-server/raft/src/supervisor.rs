@@ -85,12 +85,14 @@ impl RaftSupervisor {
             let started = Instant::now();
             let run = self.current.load_full();
             self.observe(&run).await;
+
             status::publish_stopped(&self.leadership);
             // An error means that a task of the run has panicked. The run has ended nevertheless.
             drop(run.stop().await);
             if run.health.failure().is_some_and(|failure| !failure.retry) {
                 return self.stop.cancelled().await;
             }
+
             if started.elapsed() >= STABLE_AFTER {
                 failures = 0;
             }
@@ -124,6 +126,7 @@ impl RaftSupervisor {
         let mut checks = api::poll::interval(CHECK_INTERVAL);
         let mut openraft_stopped =
             std::pin::pin!(status::forward_leadership(&run.raft, &self.leadership));
+
         loop {
             tokio::select! {
                 biased;

@@ -52,6 +52,7 @@ pub(super) fn recover(dir: &impl Directory) -> Result<Vec<String>, DiskError> {
     // offset.
     files.sort();
     remove_empty_files(dir, &mut files)?;
+
     let Some((newest, ended)) = files.split_last() else { return Ok(files) };
     for name in ended {
         let bytes = read(dir, name)?;
@@ -59,6 +60,7 @@ pub(super) fn recover(dir: &impl Directory) -> Result<Vec<String>, DiskError> {
             return Err(damage(&dir.path().join(name), unreadable, "there are later files"));
         }
     }
+
     let path = dir.path().join(newest);
     let mut bytes = read(dir, newest)?;
     if let Some(unreadable) = first_unreadable(&bytes) {
@@ -73,6 +75,7 @@ pub(super) fn recover(dir: &impl Directory) -> Result<Vec<String>, DiskError> {
         }
         bytes.truncate(offset);
     }
+
     rewrite(dir, newest, &bytes).map_err(|source| DiskError::io(&path, source))?;
     Ok(files)
 }

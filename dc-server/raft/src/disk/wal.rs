@@ -90,16 +90,48 @@ impl<D: Directory> FileLog<D> {
             is_failed: false,
             obsolete: Vec::new(),
         };
+
         for name in files {
             log.replay(&name).map_err(|source| DiskError::io(&path.join(&name), source))?;
         }
         log.retire_files();
+
         log.dir.reserve();
         match log.files.back() {
             Some(newest) if newest.has_flush_marks => newest.allocate(log.dir.file_len_max()),
             Some(_) | None => log.start_file().map_err(|source| DiskError::io(&path, source))?,
         }
+
+        log.assert_invariants();
         Ok(log)
+    }
+
+    /// Checks an open log that has not failed. Only the newest file and the newest entry are checked,
+    /// because the others were checked when they were the newest.
+    ///
+    /// The order of terms and the commit index come from the leader and from the disk, so they are
+    /// not asserted. A gap between entries is an error ([`Self::apply`]).
+    fn assert_invariants(&self) {
+        debug_assert!(self.is_dirty || self.buffer.is_empty(), "buffered records are not durable");
+        debug_assert!(
+            self.files.back().is_some_and(|newest| newest.has_flush_marks),
+            "the log appends to a file in which each flush begins with a vote"
+        );
+        debug_assert!(
+            last_two(&self.files)
+                .is_none_or(|(previous, newest)| previous.start + previous.len == newest.start),
+            "each file starts where the previous one ends"
+        );
+        debug_assert!(
+            last_two(&self.entries).is_none_or(|(previous, newest)| {
+                previous.id.index < newest.id.index && previous.start < newest.start
+            }),
+            "entries are stored in the order of their indexes"
+        );
+        debug_assert!(
+            self.entries.back().is_none_or(|newest| newest.start + newest.len as u64 <= self.end()),
+            "every entry is in a file or in the buffer"
+        );
     }
 
     /// Applies the records of a file to the state, and adds the file to the log.
@@ -126,6 +158,8 @@ impl<D: Directory> FileLog<D> {
 
     /// Starts a new file with a durable checkpoint. The previous file must already be durable and ended.
     fn start_file(&mut self) -> io::Result<()> {
+        debug_assert!(!self.is_dirty, "a file is durable before the next one starts");
+
         let start = self.files.back().map_or(0, |last| last.start + last.len);
         let file = self.dir.create(&file_name(start))?;
         let file = LogFile { file, start, len: 0, last: None, has_flush_marks: true };
@@ -133,6 +167,7 @@ impl<D: Directory> FileLog<D> {
         self.dir.sync()?;
         self.files.push_back(file);
         self.dir.reserve();
+
         LogRecord::checkpoint(self.state.clone()).encode(&mut self.buffer)?;
         self.is_dirty = true;
         self.sync()
@@ -144,6 +179,9 @@ impl<D: Directory> FileLog<D> {
     fn write(&mut self, record: LogRecord) -> io::Result<()> {
         let written = self.try_write(record);
         self.is_failed |= written.is_err();
+        if !self.is_failed {
+            self.assert_invariants();
+        }
         written
     }
 
@@ -156,11 +194,13 @@ impl<D: Directory> FileLog<D> {
             (_, Some(vote)) if !self.is_dirty => LogRecord::Vote(vote).encode(&mut self.buffer)?,
             _ => {}
         }
+
         self.is_dirty = true;
         let start = self.end();
         let before = self.buffer.len();
         record.encode(&mut self.buffer)?;
         self.apply(record, start, self.buffer.len() - before)?;
+
         let Some(file) = self.files.back() else { return Ok(()) };
         if self.end() - file.start < self.dir.file_len_max() {
             return Ok(());
@@ -201,7 +241,11 @@ impl<D: Directory> FileLog<D> {
             }
             LogRecord::Purge(upto) => {
                 state.purged = state.purged.max(Some(upto));
-                state.last = state.last.max(Some(upto));
+                // Log IDs are ordered by their leaders first. A snapshot also replaces a shorter log
+                // that ends with uncommitted entries of a later leader.
+                if state.last.is_none_or(|last| last < upto || last.index < upto.index) {
+                    state.last = Some(upto);
+                }
                 while self.entries.pop_front_if(|entry| entry.id.index <= upto.index).is_some() {}
             }
             LogRecord::Checkpoint { state: checkpoint, .. } => *state = checkpoint,
@@ -263,6 +307,7 @@ impl<D: Directory> FileLog<D> {
     /// Removes the obsolete files. The purge must be durable. Each removal is made durable before
     /// the next one: otherwise, a power failure could leave a gap between the files.
     fn remove_obsolete(&mut self) -> io::Result<()> {
+        debug_assert!(!self.is_dirty, "a purge is durable before its files are removed");
         for name in self.obsolete.drain(..) {
             self.dir.remove(&name)?;
             self.dir.sync()?;
@@ -281,6 +326,12 @@ impl<D: Directory> FileLog<D> {
             (other, _) => Err(invalid(format!("expected entry {}, found {other:?}", location.id))),
         }
     }
+}
+
+fn last_two<T>(items: &VecDeque<T>) -> Option<(&T, &T)> {
+    let mut newest_first = items.iter().rev();
+    let last = newest_first.next()?;
+    Some((newest_first.next()?, last))
 }
 
 impl<D: Directory> Wal for FileLog<D> {
@@ -305,6 +356,10 @@ impl<D: Directory> Wal for FileLog<D> {
     }
 
     fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        debug_assert!(
+            self.state.vote.is_none_or(|stored| stored.leader_id.term <= vote.leader_id.term),
+            "the term of the vote never decreases"
+        );
         self.write(LogRecord::Vote(*vote))
     }
 
@@ -326,6 +381,15 @@ impl<D: Directory> Wal for FileLog<D> {
         }
         self.write(LogRecord::Purge(*upto))?;
         self.retire_files();
+
+        debug_assert!(
+            self.state.last.is_some_and(|last| *upto <= last && upto.index <= last.index),
+            "purged <= last, both as log IDs and as indexes"
+        );
+        debug_assert!(
+            self.entries.front().is_none_or(|first| first.id.index > upto.index),
+            "purged entries cannot be read"
+        );
         Ok(())
     }
 
@@ -418,6 +482,23 @@ mod tests {
         assert_eq!(open_without(&log, middle..middle + 9).unwrap(), Some(15));
         let error = open_without(&log, second - 9..second).unwrap_err();
         assert!(matches!(error, DiskError::Damaged(_)), "{error}");
+    }
+
+    #[test]
+    fn a_snapshot_replaces_a_shorter_log_of_a_later_leader() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = open(dir.path()).unwrap();
+        append(&mut log, 1..=3);
+        let uncommitted = LogId { leader_id: LeaderId { term: 2, node_id: 2 }, index: 4 };
+        log.append(vec![LogEntry::new(uncommitted, EntryPayload::Blank)]).unwrap();
+
+        let snapshot = LogId { leader_id: LEADER, index: 9 };
+        log.purge(&snapshot).unwrap();
+        assert_eq!(log.stored_state().last, Some(snapshot));
+
+        append(&mut log, 10..=11);
+        drop(log);
+        assert_eq!(open(dir.path()).unwrap().read(0, 20, usize::MAX).unwrap().len(), 2);
     }
 
     #[test]

@@ -41,6 +41,7 @@ impl RecentEntries {
         while let Some(last) = self.entries.pop_back_if(|last| last.log_id().index >= from) {
             self.len -= entry_size(&last);
         }
+        self.assert_invariants();
     }
 
     /// Removes the entries up to and including an index.
@@ -66,6 +67,11 @@ impl RecentEntries {
         if let Some(first) = self.entries.pop_front() {
             self.len -= entry_size(&first);
         }
+        self.assert_invariants();
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert!(!self.entries.is_empty() || self.len == 0, "`len` counts only `entries`");
     }
 }
 

@@ -112,10 +112,12 @@ impl LogWriter {
             }
             WriterRequest::GetStoredState(reply) => drop(reply.send(self.wal.stored_state())),
             WriterRequest::Flushed(result) => {
+                debug_assert!(self.flushing, "only a flush in flight reports a result");
                 result?;
                 self.flushing = false;
             }
         }
+
         self.flush()
     }
 

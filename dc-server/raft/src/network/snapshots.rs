@@ -55,7 +55,8 @@ impl PeerConnection {
         option: RPCOption,
     ) -> TransferResult {
         let meta = snapshot.meta.clone();
-        let earlier = self.transfer.take().filter(|it| it.vote == vote && it.meta == meta);
+        let earlier =
+            self.transfer.take().filter(|transfer| transfer.vote == vote && transfer.meta == meta);
         let is_resumed = earlier.is_some();
         let transfer = earlier.unwrap_or_else(|| self.start_transfer(vote, snapshot));
 

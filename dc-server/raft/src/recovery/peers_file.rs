@@ -38,11 +38,13 @@ pub(super) fn parse(text: &[u8], me: NodeId) -> Result<Vec<Peer>, String> {
     if entries.iter().any(Value::is_string) {
         return Err(format!("a list of addresses is not enough, the IDs are required: {EXAMPLE}"));
     }
+
     let mut peers = Vec::new();
     for (entry, number) in entries.into_iter().zip(1..) {
         let peer = parse_entry(entry).map_err(|reason| format!("server {number}: {reason}"))?;
         peers.push(peer);
     }
+
     if !peers.iter().any(|peer| peer.id == me.raft_id()) {
         return Err(format!("it does not contain this server, which has the ID {me}"));
     }

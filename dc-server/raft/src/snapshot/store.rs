@@ -119,6 +119,7 @@ impl SnapshotStore {
             let location = self.disk.location("");
             SnapshotError::Io { location, source }
         })?;
+
         let mut damaged = None;
         for name in names {
             match self.read(&name).await {
@@ -142,6 +143,7 @@ impl SnapshotStore {
                 }
             }
         }
+
         match (damaged, &found.purged) {
             (None, None) => Ok(None),
             // The log is complete from its first entry, so no snapshot is needed.

@@ -160,6 +160,7 @@ impl Runner {
             metrics: metrics.clone(),
             forwarder: forwarder.clone(),
         };
+
         let engine = GossipEngine::new(config.gossip, me.clone(), config.boot, config.seed);
         let wake = Arc::new(Notify::new());
         let driver = FederationDriver {
@@ -182,6 +183,7 @@ impl Runner {
             local_detours: forwarder.local_detours.clone(),
             resolver: HostResolver::default(),
         };
+
         tokio::select! {
             biased;
             () = driver.run() => {}
@@ -208,6 +210,7 @@ impl Federation {
         };
         let (endpoint, listener) = LinkEndpoint::bind(link, sockets)?;
         me.addr = addr_in_pool(&me, endpoint.local_addr().port());
+
         let start = Instant::now();
         let state = FederationState::new(config.boot);
         let transport = Arc::new(LinkEnvelopeTransport(endpoint.clone()));
@@ -216,6 +219,7 @@ impl Federation {
         let forwarder = Arc::new(Forwarder::new(dc, config.detours, start, table, transport));
         let metrics = Arc::new(FederationMetrics::resolve());
         let (sender, inbox) = mpsc::channel(INBOX_MAX);
+
         let shared = Arc::new(FederationShared {
             me,
             start,
@@ -293,8 +297,11 @@ impl Federation {
         let table = self.0.state.table.load();
         let has_tag = |server: &&RemoteServer| {
             let mut profiles = members.iter().map(|member| &member.profile);
-            profiles
-                .any(|it| it.dc == server.dc && it.name == server.name && it.tags.contains_key(tag))
+            profiles.any(|profile| {
+                profile.dc == server.dc
+                    && profile.name == server.name
+                    && profile.tags.contains_key(tag)
+            })
         };
         let known = table.by_distance().into_iter();
         let there = known.filter(|(_, remote)| {
@@ -302,7 +309,7 @@ impl Federation {
         });
         let servers = there.flat_map(|(dc, remote)| {
             let servers = remote.servers.iter().filter(has_tag);
-            servers.take(2).map(|it| (dc.clone(), it.name.clone(), it.addr))
+            servers.take(2).map(|server| (dc.clone(), server.name.clone(), server.addr))
         });
         servers.collect()
     }
@@ -371,7 +378,8 @@ impl Federation {
     /// Returns the reachable datacenter with the latest copy of this one's intentions, and the time of that copy.
     pub fn latest_copy(&self) -> Option<(Datacenter, u64)> {
         let table = self.0.state.table.load();
-        let reachable = table.remotes.values().filter(|it| it.verdict.health.accepts_requests());
+        let reachable =
+            table.remotes.values().filter(|remote| remote.verdict.health.accepts_requests());
         let copies = reachable.flat_map(|remote| &remote.servers).filter_map(|server| {
             let (primary, time) = server.heartbeat.as_ref()?.copied.as_ref()?;
             let is_up = server.reachability() != ServerReachability::Down;
@@ -388,7 +396,8 @@ impl Federation {
     /// Returns whether another datacenter reports this version of a drain, or a later one.
     pub fn has_spread(&self, drain: &DatacenterDrain, to: &Datacenter) -> bool {
         let table = self.0.state.table.load();
-        let version = table.drain_versions.get(to).and_then(|it| it.get(&drain.datacenter));
+        let version =
+            table.drain_versions.get(to).and_then(|versions| versions.get(&drain.datacenter));
         version.is_some_and(|version| *version >= drain.version)
     }
 
@@ -417,6 +426,7 @@ impl Federation {
     pub async fn join(&self, addrs: Vec<SocketAddr>) -> Result<usize, WanPoolError> {
         let addrs: Vec<SocketAddr> = addrs.into_iter().take(JOIN_ADDRS_MAX).collect();
         let body = self.ask(Message::Export).await?;
+
         let deadline = Instant::now() + JOIN_TIMEOUT;
         let mut calls = JoinSet::new();
         for &addr in &addrs {
@@ -425,6 +435,7 @@ impl Federation {
             let target = LinkTarget { addr, expect: link::ExpectedPeer::any_server() };
             calls.spawn(async move { (addr, endpoint.call(&target, request).await) });
         }
+
         let mut answered = Vec::new();
         let mut reasons = Vec::new();
         while let Some(done) = calls.join_next().await {
@@ -437,6 +448,7 @@ impl Federation {
                 Err(error) => reasons.push(error.to_string()),
             }
         }
+
         if answered.is_empty() {
             reasons.sort();
             return Err(WanPoolError::JoinFailed { reasons });
@@ -526,6 +538,7 @@ impl Federation {
         let census = MemberCounts::of(&self.0.state.members.load());
         let table = self.0.state.table.load();
         let now = self.0.start.elapsed();
+
         let mut lines = vec![
             (POOL, "encrypted".to_owned(), true.to_string()),
             (POOL, "members".to_owned(), (census.alive + census.failed + census.left).to_string()),
@@ -533,6 +546,7 @@ impl Federation {
             (POOL, "failed".to_owned(), census.failed.to_string()),
             (POOL, "left".to_owned(), census.left.to_string()),
         ];
+
         for (dc, remote) in table.by_distance() {
             let verdict = &remote.verdict;
             let age = now.saturating_sub(verdict.since).as_secs();

@@ -101,6 +101,7 @@ impl Forwarder {
         let mut attempt =
             ForwardAttempt::new(&*self.transport, &envelope, remote, CONNECT_TIMEOUT)?;
         let mut detours = DetourAttempt::new(self, &table, &attempt);
+
         let reachable = remote.filter(|remote| remote.verdict.health.accepts_requests());
         // Without `remote`, the request is for this server's own leader, so only a server that
         // knows the leader can help.
@@ -117,6 +118,7 @@ impl Forwarder {
                 return result;
             }
         }
+
         let limiter = remote.map_or(&self.local_detours, |remote| &remote.limiters.detours);
         let is_recent = remote.is_some_and(|remote| self.is_recently_lost(remote));
         let pace = if is_recent && !envelope.blocking {
@@ -129,6 +131,7 @@ impl Forwarder {
         if let ControlFlow::Break(result) = step {
             return result;
         }
+
         if let Some(remote) = reachable {
             let step = attempt
                 .ask_datacenter(&remote.limiters.direct, None, ServerSelection::Remaining)
@@ -137,6 +140,7 @@ impl Forwarder {
                 return result.map(|answer| self.forwarded(&envelope, None, answer));
             }
         }
+
         let lost = remote.filter(|remote| !remote.verdict.health.accepts_requests());
         Err(match lost.filter(|_| attempt.log.effect == CallEffect::None) {
             Some(remote) => self.lost_error(&envelope.dc, remote, &attempt.log),

@@ -209,8 +209,10 @@ impl DatacenterMonitor {
             let peer_observation = self.peers.best_observation(key);
             tracked.update(now, input.reports.get(key), peer_observation);
         }
+
         let seen = self.own_observations(now);
         let changes = self.evaluate(now, &seen);
+
         let mut table = self.table();
         let row = table.matrix_row();
         let sources = self.row_sources();
@@ -218,6 +220,7 @@ impl DatacenterMonitor {
         table.matrix = self.collector.matrix.clone();
         table.drains = self.collector.reported_drains.clone();
         table.drain_versions = self.collector.drain_versions.clone();
+
         MonitorOutput {
             events: self.event_detector.step(now, &seen, &changes, &table),
             changes,
@@ -255,6 +258,7 @@ impl DatacenterMonitor {
         let key = |member: &PoolMember| (member.profile.dc.clone(), member.profile.name.clone());
         let known: BTreeSet<ServerKey> = others().map(key).collect();
         self.servers.retain(|key, _| known.contains(key));
+
         for member in members.iter().filter(|member| member.profile.dc != self.me.0) {
             let addr = member.profile.addr;
             let tracked =
@@ -265,6 +269,7 @@ impl DatacenterMonitor {
             tracked.left = matches!(member.status, MemberStatus::Left | MemberStatus::Leaving);
             tracked.is_alive = member.is_alive();
         }
+
         self.datacenters.retain(|dc, _| known.iter().any(|(known, _)| known == dc));
         for (dc, _) in &known {
             self.datacenters.entry(dc.clone()).or_insert_with(|| DatacenterState {
@@ -343,6 +348,7 @@ impl DatacenterMonitor {
             };
             observations.servers.insert(key.1.clone(), server);
         }
+
         let mut changes = Vec::new();
         for (dc, observations) in &datacenters {
             let Some(DatacenterState { evaluator, limiters, .. }) = self.datacenters.get_mut(*dc)
@@ -399,6 +405,7 @@ impl DatacenterMonitor {
             };
             table.remotes.insert(dc.clone(), remote);
         }
+
         for ((dc, name), tracked) in self.servers.iter().filter(|(_, tracked)| !tracked.left) {
             let (Some(remote), Some(datacenter)) =
                 (table.remotes.get_mut(dc), self.datacenters.get(dc))

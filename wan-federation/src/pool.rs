@@ -213,15 +213,17 @@ impl WanPool {
     /// Records that a datacenter accepts requests of this one.
     pub(crate) fn record_acceptance(&mut self, dc: &Datacenter) {
         let by_addr = &self.by_addr;
-        self.exclusions.retain(|by, _| by_addr.get(by).is_none_or(|it| it.profile.dc != *dc));
+        self.exclusions
+            .retain(|by, _| by_addr.get(by).is_none_or(|member| member.profile.dc != *dc));
     }
 
     /// Returns the datacenters whose servers reject this one at present, with the reasons.
     pub(crate) fn rejections(&self) -> BTreeMap<Datacenter, String> {
         let now = self.start.elapsed();
-        let current = self.exclusions.iter().filter(|(_, it)| now < it.seen + EXCLUSION_TTL);
-        let by_datacenter = |(by, it): (&SocketAddr, &Exclusion)| {
-            Some((self.by_addr.get(by)?.profile.dc.clone(), it.why.clone()))
+        let current =
+            self.exclusions.iter().filter(|(_, exclusion)| now < exclusion.seen + EXCLUSION_TTL);
+        let by_datacenter = |(by, exclusion): (&SocketAddr, &Exclusion)| {
+            Some((self.by_addr.get(by)?.profile.dc.clone(), exclusion.why.clone()))
         };
         current.filter_map(by_datacenter).collect()
     }
@@ -428,6 +430,7 @@ fn timeline_event(event: &GossipEvent) -> Option<TimelineNote> {
         | GossipEvent::Unreadable { .. }
         | GossipEvent::Rejected { .. } => return None,
     };
+
     let text = format!("{} {what}", member.profile.name);
     Some(TimelineNote::new(&member.profile.dc, TimelineEventKind::Member, text))
 }

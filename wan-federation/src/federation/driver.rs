@@ -107,6 +107,7 @@ impl FederationDriver {
                     None => std::future::pending().await,
                 }
             };
+
             tokio::select! {
                 biased;
                 () = sleep_until(self.start + self.due.path_check) => self.check_paths(),
@@ -249,15 +250,17 @@ impl FederationDriver {
         let dc = self.monitor.dc();
         let local_servers = members.iter().map(|member| (&member.profile, member.status));
         let local_servers = local_servers.filter(|(profile, _)| profile.dc == *dc);
+
         let matrix = self.state.table.load().matrix.clone();
         let rows = matrix.rows.iter();
         let conflicts = self.state.cluster_conflicts.load();
         let refused =
             conflicts.iter().map(|conflict| (self.at_ms(conflict.since), conflict.clone()));
+
         FederationReport {
             index: *self.state.changes.borrow(),
             local_servers: local_servers
-                .map(|(it, status)| (it.name.clone(), (it.addr, status)))
+                .map(|(profile, status)| (profile.name.clone(), (profile.addr, status)))
                 .collect(),
             datacenters: self.monitor.report(now, &members),
             removals: self.state.removals.load_full(),
@@ -297,25 +300,30 @@ impl FederationDriver {
             reports: &reports,
             peers: self.local_peers.reachable(),
         };
+
         self.monitor.collector.set_drains(self.handler.drains());
         self.monitor.mirror_lags = self.handler.mirror_lags();
         let output = self.monitor.step(now, input);
+
         for change in self.paths.take_changes(&reports).into_iter().chain(peer_changes) {
             self.input(change);
         }
         self.paths.set_wanted(output.wanted_paths, |addr| self.pool.member_at(addr).is_some());
         self.due.path_check =
             now + if output.is_unsettled { ACTIVE_CHECK_INTERVAL } else { IDLE_CHECK_INTERVAL };
+
         if now >= self.due.gauges {
             self.due.gauges = now + GAUGE_INTERVAL;
             self.metrics.datacenters(&output.table, &self.pool.rejections());
         }
+
         let before = self.state.table.load_full();
         self.metrics.clear_removed(&before, &output.table);
         let rows_changed = !Arc::ptr_eq(&output.table.matrix, &before.matrix);
         self.state.publish_table(output.table);
         self.state.row.store(output.row);
         self.request_rows(&output.row_requests);
+
         output.changes.iter().for_each(log_change);
         let mut events = output.events;
         events.extend(self.monitor.local_detours(now, &self.local_detours));
@@ -323,11 +331,13 @@ impl FederationDriver {
             self.record_events(events);
             self.notify_changed();
         }
+
         for (peer, body) in output.messages {
             if let Some(sending) = self.local_peers.send_observations(&peer, body) {
                 self.pool.spawn(sending);
             }
         }
+
         self.join_as_due(now);
     }
 
@@ -336,10 +346,12 @@ impl FederationDriver {
         if now >= self.due.flood {
             self.flood();
         }
+
         let pool = &self.pool;
         for host in self.seeds.due(now, |addr| pool.is_member_or_gateway(addr)) {
             self.pool.spawn(look_up_seed(self.resolver.clone(), host));
         }
+
         for (host, addr) in self.seeds.overdue(now, |addr| {
             self.pool.is_member_or_gateway(addr) || self.paths.is_connected(addr)
         }) {
@@ -350,6 +362,7 @@ impl FederationDriver {
                 "WAN join failed; retrying. Check that a server runs there, and that firewalls pass UDP in both directions: TCP is not used"
             );
         }
+
         for host in self.pool.hosts_due(now) {
             self.pool.spawn(look_up_gateway(self.resolver.clone(), host));
         }

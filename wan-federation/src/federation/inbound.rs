@@ -133,7 +133,8 @@ impl InboundService {
     /// Rejects servers of removed datacenters, except those of the own one.
     fn refuse_removed(&self, peer: &Identity) -> Option<ServiceRejection> {
         let removals = self.state.removals.load();
-        let removal = removals.iter().find(|it| it.dc == peer.dc && !it.is_lifted)?;
+        let removal =
+            removals.iter().find(|removal| removal.dc == peer.dc && !removal.is_lifted)?;
         (peer.dc != self.dc).then(|| {
             let DatacenterRemoval { dc, by, .. } = removal;
             ServiceRejection::new(
@@ -189,6 +190,7 @@ impl PeerService for InboundService {
         if peer.role != NodeRole::Server {
             return self.handler.answer_client(peer, request);
         }
+
         match request.kind {
             ENVELOPE => self.answer_envelope(peer, &request),
             RELAY => self.relay_envelope(peer, &request),
@@ -241,6 +243,7 @@ fn check_envelope(
         }
         ForwardAction::Answer | ForwardAction::Relay => {}
     }
+
     envelope.check_path(dc).map_err(|error| ServiceRejection::new(REFUSED_PATH, error))?;
     match envelope.path.last() {
         Some(last) if *last == peer.dc => Ok(()),

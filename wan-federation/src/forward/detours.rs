@@ -83,12 +83,14 @@ impl<'a> DetourAttempt<'a> {
         let direct_result = |step: AttemptStep<Bytes>| {
             step.map_break(|result| Ok(forwarder.forwarded(envelope, None, result?)))
         };
+
         let mut direct = pin!(direct);
         tokio::select! {
             biased;
             step = &mut direct => return direct_result(step),
             () = missed_heartbeat.notified(), if !envelope.blocking && !self.is_done => {}
         }
+
         let mut detours =
             pin!(self.run(&remote.limiters.detours, requirement, DetourPacing::Overlapping));
         tokio::select! {
@@ -118,6 +120,7 @@ impl<'a> DetourAttempt<'a> {
         if std::mem::replace(&mut self.is_done, true) {
             return ControlFlow::Continue(());
         }
+
         let wanted = &self.relay_attempt.envelope.dc;
         let (others, ranked) = self.forwarder.rank_detours(
             self.table,
@@ -128,6 +131,7 @@ impl<'a> DetourAttempt<'a> {
         if ranked.is_empty() {
             return ControlFlow::Continue(());
         }
+
         let permit = match limiter.acquire() {
             Ok(permit) => permit,
             Err(rejection) => {
@@ -135,6 +139,7 @@ impl<'a> DetourAttempt<'a> {
                 return ControlFlow::Continue(());
             }
         };
+
         let started = Instant::now();
         let candidates = ranked.into_iter().filter_map(|(relay, server)| {
             let (dc, remote): RemoteEntry<'a> = others[relay];
@@ -163,12 +168,14 @@ impl<'a> DetourAttempt<'a> {
         let mut under_way = FuturesUnordered::new();
         let mut pick = |closed: &BTreeSet<_>| candidates.find(|(dc, _)| !closed.contains(dc));
         let mut next = pick(&closed);
+
         loop {
             if let Some((dc, server)) = next {
                 debug!(server = %server.name, through = %dc, to = %wanted, "taking a detour");
                 let attempt = self.relay_attempt.attempt(server, ForwardAction::Relay);
                 under_way.push(async move { (dc, server, attempt.await) });
             }
+
             let ended = tokio::select! {
                 biased;
                 ended = under_way.next() => ended,
@@ -180,6 +187,7 @@ impl<'a> DetourAttempt<'a> {
             let Some((dc, server, result)) = ended else {
                 return (ControlFlow::Continue(()), outcome);
             };
+
             match self.relay_attempt.record_result(server, ForwardAction::Relay, result) {
                 ControlFlow::Break(result) => {
                     let envelope = self.relay_attempt.envelope;

@@ -77,6 +77,7 @@ impl Forwarder {
         if self.detours == Detours::Off {
             return Err(cannot_relay(format_args!("{} does not relay requests", self.dc)));
         }
+
         let table = self.table.load_full();
         let remote = find_remote(&table, &envelope.dc).map_err(cannot_relay)?;
         let verdict = &remote.verdict;
@@ -91,6 +92,7 @@ impl Forwarder {
                 format_args!("{health} from here as well: {evidence}"),
             ));
         }
+
         let requirement = if envelope.returns_to_origin() {
             ServerRequirement::Leader
         } else {
@@ -104,6 +106,7 @@ impl Forwarder {
         attempt
             .remaining
             .retain(|server| server.dc != sender.dc || Some(&server.name) != sender.node.as_ref());
+
         let step = attempt
             .ask_datacenter(&remote.limiters.relays, None, ServerSelection::Responsive(requirement))
             .await;

@@ -170,6 +170,7 @@ impl<'a> ForwardAttempt<'a> {
                 return ControlFlow::Continue(());
             }
         };
+
         // Writes and blocking queries are not hedged.
         let hedges = hedges.filter(|_| self.envelope.read_only && !self.envelope.blocking);
         let started = Instant::now();
@@ -185,6 +186,7 @@ impl<'a> ForwardAttempt<'a> {
                 permit.finish(outcome_of(&result, started));
                 return ControlFlow::Break(result);
             }
+
             if self.envelope.blocking && began.elapsed() >= RETRIES_RENEWED_AFTER {
                 // The servers that failed earlier may have restarted by now, so only this failure
                 // still counts.
@@ -195,6 +197,7 @@ impl<'a> ForwardAttempt<'a> {
             failed.push(server);
             next = self.next_server(choice);
         }
+
         permit.finish(match self.refused {
             Some(_) => CallOutcome::Answered,
             None => CallOutcome::Failed,
@@ -214,16 +217,19 @@ impl<'a> ForwardAttempt<'a> {
         let Some((hedges, after)) = threshold else {
             return self.record_result(server, ForwardAction::Answer, first.await);
         };
+
         let progress = Progress::current().part();
         let mut first = pin!(progress.scope(first));
         if let Ok(result) = timeout(after, &mut first).await {
             return self.record_result(server, ForwardAction::Answer, result);
         }
+
         let is_hedged = !progress.is_advancing() && hedges.lock().try_spend();
         let another = if is_hedged { self.next_server(choice) } else { None };
         let Some(another) = another else {
             return self.record_result(server, ForwardAction::Answer, first.await);
         };
+
         debug!(late = %server.name, server = %another.name, dc = %server.dc, "late response, trying a second server");
         self.attempts += 1;
         let mut second = Box::pin(self.attempt(another, ForwardAction::Answer));
@@ -252,6 +258,7 @@ impl<'a> ForwardAttempt<'a> {
         if self.attempts >= ATTEMPTS_MAX + self.failures {
             return None;
         }
+
         // Only live servers get a late attempt, so that a request fails within 2 s when no server
         // is left.
         let only_live =
@@ -261,6 +268,7 @@ impl<'a> ForwardAttempt<'a> {
         let ranked = ranking::rank(&candidates, self.envelope.consistency, self.spread());
         let may_dial = self.failures == 0
             && ranking::none_unreachable(self.servers.iter().map(RemoteServer::reachability));
+
         let best = ranked.into_iter().find(|index| {
             let candidate = &candidates[*index];
             let is_live = candidate.reachability == ServerReachability::Live;
@@ -296,6 +304,7 @@ impl<'a> ForwardAttempt<'a> {
         let missed_heartbeat = self.missed_heartbeat.clone();
         let until = (connect_timeout, self.envelope.deadline);
         let gives_up_early = self.gives_up_early;
+
         async move {
             let missed = wait_for_missed_heartbeat(server.reachability.clone());
             let mut attempt = pin!(attempt(transport, server, action, body, until));
@@ -347,6 +356,7 @@ impl<'a> ForwardAttempt<'a> {
                 self.log.effect = CallEffect::Unknown;
             }
         }
+
         self.failures += usize::from(action == ForwardAction::Answer);
         ControlFlow::Continue(NoAnswer::Failed)
     }

@@ -100,6 +100,7 @@ impl Gateway {
                  change address mid-connection"
             );
         }
+
         let servers: Vec<(BackendIndex, String)> = map.indexes().zip(hosts).collect();
         let start = Instant::now();
         let shared = Arc::new(GatewayShared {
@@ -114,6 +115,7 @@ impl Gateway {
                 shared.flows.lock().servers().set_addr(*index, addr);
             }
         }
+
         let driver = GatewayDriver {
             shared: shared.clone(),
             sockets: BTreeMap::new(),
@@ -303,6 +305,7 @@ async fn look_up_servers(shared: Arc<GatewayShared>, servers: Vec<(BackendIndex,
     if names.is_empty() {
         return;
     }
+
     let resolver = HostResolver::default();
     loop {
         let mut wait = LOOKUP_INTERVAL;

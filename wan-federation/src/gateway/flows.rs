@@ -251,6 +251,7 @@ impl Flows {
             .filter(|_| len >= SHORT_LEN_MIN)
             .ok_or(DropReason::Garbage)?;
         let id = ConnectionId::new(bytes).ok_or(DropReason::Garbage)?;
+
         let server_index =
             self.server_ids.get(&id).copied().or_else(|| self.servers.by_connection_id(bytes));
         let server_index = server_index
@@ -259,6 +260,7 @@ impl Flows {
         if let Some(flow) = self.by_server.get(&(client.addr, server_index)).copied() {
             return self.continue_flow(now, client, len, (flow, id));
         }
+
         if !self.budgets.try_take(now, TrafficSource::from_ip(client.addr.ip())) {
             return Err(DropReason::Rate);
         }
@@ -277,10 +279,12 @@ impl Flows {
         if matches!(kind, QuicPacketType::OtherVersion | QuicPacketType::Retry) {
             return Err(DropReason::Garbage);
         }
+
         let id = ConnectionId::new(dcid).ok_or(DropReason::Garbage)?;
         if let Some(flow) = self.by_id.get(&(client.addr, id)).copied() {
             return self.continue_flow(now, client, datagram.len(), (flow, id));
         }
+
         let begins = kind == QuicPacketType::Initial && datagram.len() >= INITIAL_LEN_MIN;
         if !self.handshakes.is_pending(client.addr, id) && !begins {
             return Err(DropReason::UnknownFlow);
@@ -288,6 +292,7 @@ impl Flows {
         if dcid.len() < CHOSEN_ID_LEN_MIN {
             return Err(DropReason::UnknownFlow);
         }
+
         // Decrypting an Initial packet costs time.
         if !self.budgets.try_take(now, TrafficSource::from_ip(client.addr.ip())) {
             return Err(DropReason::Rate);
@@ -373,6 +378,7 @@ impl Flows {
         if budget.flows >= per_source || budget.unverified >= unverified_per_source {
             return Err(DropReason::Source);
         }
+
         // Real clients prove their address within a round trip; the oldest one has not.
         if (self.unverified.len() >= unverified || self.flows.len() >= flows)
             && let Some(oldest) = self.unverified.first().copied()
@@ -382,6 +388,7 @@ impl Flows {
         if self.flows.len() >= flows {
             return Err(DropReason::Full);
         }
+
         let budget = self.budgets.source(source);
         budget.flows += 1;
         budget.unverified += 1;

@@ -117,17 +117,20 @@ impl HealthEvaluator {
             seen == DatacenterHealth::Degraded(Degradation::Partial),
         );
         let bad_line = self.bad_line(now, tally);
+
         // The mirror's time to catch up starts when there is a leader to copy from. Once started,
         // it keeps running through further outages.
         let could_catch_up = tally.leader_known == Some(true) || self.lagging_since.is_some();
         let is_behind = tally.mirror_lag >= MIRROR_LAG_MIN && could_catch_up;
         let is_lagging =
             duration_while(&mut self.lagging_since, now, is_behind) >= Some(LAGGING_AFTER);
+
         let is_healthy = seen == DatacenterHealth::Healthy
             && !is_leaderless
             && self.lossy_since.or(self.slow_since).is_none()
             && !is_lagging;
         let healthy = duration_while(&mut self.healthy_since, now, is_healthy);
+
         if tally.is_silent {
             self.last_silent = Some(now);
         }
@@ -135,6 +138,7 @@ impl HealthEvaluator {
             tally.is_recovered() && self.last_silent.is_none_or(|at| now >= at + RECOVERY_MIN);
         let is_down = !seen.accepts_requests() && seen != DatacenterHealth::Left;
         let down = duration_while(&mut self.unreachable_since, now, is_down);
+
         match (seen, bad_line) {
             _ if down.is_some_and(|down| down < self.tolerance) && !self.is_unreachable() => {
                 self.verdict.health
@@ -179,14 +183,17 @@ impl HealthEvaluator {
         let health = self.verdict.health;
         let was_unreachable = self.is_unreachable();
         let was = |degradation| health == DatacenterHealth::Degraded(degradation);
+
         if let Some(rtt) = tally.shortest_rtt {
             self.usual_rtt.record(now, rtt);
         }
         let is_slow = tally
             .shortest_rtt
             .is_some_and(|rtt| self.usual_rtt.is_slow(rtt, was(Degradation::Slow)));
+
         self.outages.record(now, was_unreachable);
         let is_lossy = tally.is_lossy(was(Degradation::Lossy)) || self.outages.is_flapping(now);
+
         let problems = [
             (Degradation::Lossy, duration_while(&mut self.lossy_since, now, is_lossy)),
             (Degradation::Slow, duration_while(&mut self.slow_since, now, is_slow)),

@@ -112,8 +112,8 @@ impl MatrixRow {
         };
         let cells = self.0.iter().take(CELLS_MAX).map(cell).collect();
         let wire = RowWire { cells, drains: drains.iter().take(CELLS_MAX).cloned().collect() };
-        // Can't fail in memory. An empty row has no effect.
-        let bytes = msgpack::encode(&wire).map(Bytes::from).unwrap_or_default();
+        let bytes =
+            msgpack::encode(&wire).map(Bytes::from).expect("plain values can be encoded in memory");
         EncodedRow { fingerprint: fingerprint(&bytes), bytes }
     }
 

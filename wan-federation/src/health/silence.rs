@@ -81,6 +81,7 @@ pub(super) fn are_all_silent<'a>(servers: impl Iterator<Item = &'a ObservedServe
             rtt = rtt.max(seen.rtt.unwrap_or_default());
         }
     }
+
     let Some(lasted) = silences.iter().map(|silence| silence.lasted).min() else { return false };
     // A heartbeat that was missing before the last packet of the datacenter belongs to an earlier
     // failure of one server or connection.

@@ -51,13 +51,16 @@ impl<'a> ObserverTally<'a> {
         let present = || observations.servers.iter().filter(|(_, server)| !server.left);
         let all = || present().flat_map(|(_, server)| server.observations.values());
         let up = || all().filter(|seen| seen.path == PathStatus::Up);
+
         // The loss is counted on the connections that are up. If there are none, the last counts of
         // the failed connections are used.
         let is_any_up = up().next().is_some();
         let counted = || all().filter(|seen| seen.path == PathStatus::Up || !is_any_up);
+
         let is_silent = silence::are_all_silent(present().map(|(_, server)| server));
         let status =
             |server| if is_silent { AgreedStatus::Down } else { agreed_status(server, needed) };
+
         Self {
             servers: present().map(|(name, server)| (name, server, status(server))).collect(),
             is_silent,
@@ -83,6 +86,7 @@ impl<'a> ObserverTally<'a> {
                 DatacenterHealth::Degraded(Degradation::Unseen)
             };
         }
+
         if self.all(AgreedStatus::Down) {
             return match self.with_inbound_attempts().next() {
                 Some(_) => DatacenterHealth::Degraded(Degradation::OneWay),

@@ -142,15 +142,17 @@ impl FederationTimeline {
     pub fn record(&mut self, now_ms: u64, entry: TimelineNote) -> &TimelineEvent {
         let TimelineNote { about, kind, mut text, summary } = entry;
         text.truncate(text.floor_char_boundary(TEXT_LEN_MAX));
+
         let observation = TimelineEventKind::Observation;
         let is_observation = |event: &TimelineEvent| event.kind == observation.as_str();
         let observations = self.events.iter().filter(|event| is_observation(event)).count();
         if kind == observation && observations >= OBSERVATIONS_MAX {
             let oldest = self.events.iter().position(is_observation);
-            self.events.remove(oldest.unwrap_or_default());
+            self.events.remove(oldest.expect("the timeline has `OBSERVATIONS_MAX` observations"));
         } else if self.events.len() >= EVENTS_MAX {
             self.events.pop_front();
         }
+
         self.events.push_back(TimelineEvent {
             time_ms: now_ms,
             datacenter: self.dc.clone(),

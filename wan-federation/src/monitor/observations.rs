@@ -106,10 +106,10 @@ impl Observations {
             beats_lost: seen.heartbeats_lost,
             word: seen.heartbeat.clone(),
         };
+
         let servers = self.servers.iter().take(SERVERS_MAX).map(entry).collect();
-        // Can't fail in memory. An empty message has no effect.
         let wire = ObservationsWire { turn: self.sequence, whole: self.is_full, servers };
-        msgpack::encode(&wire).map(Bytes::from).unwrap_or_default()
+        msgpack::encode(&wire).expect("plain values can be encoded in memory").into()
     }
 
     /// Returns `None` if the bytes are invalid.
@@ -118,6 +118,7 @@ impl Observations {
         if wire.servers.len() > SERVERS_MAX {
             return None;
         }
+
         let seen = |entry: ObservationWire| {
             let path = match entry.up {
                 Some(true) => PathStatus::Up,
@@ -140,6 +141,7 @@ impl Observations {
             };
             ((entry.dc, entry.node), seen)
         };
+
         let servers = wire.servers.into_iter().map(seen).collect();
         Some(Self { sequence: wire.turn, is_full: wire.whole, servers })
     }

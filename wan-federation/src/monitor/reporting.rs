@@ -41,6 +41,7 @@ impl DatacenterMonitor {
                 };
                 Some((key.1, server))
             };
+
             let report = DatacenterReport {
                 verdict_age: now.saturating_sub(remote.verdict.since),
                 verdict: remote.verdict.clone(),

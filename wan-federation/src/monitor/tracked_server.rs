@@ -88,6 +88,7 @@ impl TrackedServer {
         if self.pace != HeartbeatRate::Off {
             self.update_path(now, up.is_some());
         }
+
         self.inbound_attempt = report.is_some_and(|report| report.inbound_attempt);
         self.silence = report.and_then(|report| self.current_silence(now, report));
         self.is_answer_delayed = up.is_some_and(|report| {
@@ -95,6 +96,7 @@ impl TrackedServer {
         });
         self.heartbeats = report.map_or(0, |report| report.heartbeats);
         self.heartbeats_lost = report.map_or(0, |report| report.heartbeats_lost);
+
         let peer_up =
             peer_observation.filter(|peer_observation| peer_observation.path == PathStatus::Up);
         let responsive = up.filter(|report| report.silent_for < STALE_AFTER);
@@ -104,6 +106,7 @@ impl TrackedServer {
             Some(report) => report.heartbeat.clone(),
             None => peer_up.and_then(|peer_observation| peer_observation.heartbeat.clone()),
         };
+
         self.reason = match (report.map(|report| &report.link), self.path) {
             (Some(LinkState::Down { reason }), PathStatus::Down) => reason.clone(),
             _ => String::new(),
@@ -132,7 +135,9 @@ impl TrackedServer {
     fn current_silence(&self, now: Duration, report: &PathReport) -> Option<Silence> {
         let silence = |lasted| Silence::new(lasted, report.awaited_for);
         match self.path {
-            PathStatus::Up => Some(silence(report.no_packet_for)).filter(|it| it.is_unusual()),
+            PathStatus::Up => {
+                Some(silence(report.no_packet_for)).filter(|silence| silence.is_unusual())
+            }
             // A server that has never been connected has no last packet.
             PathStatus::Down => Some(silence(report.no_packet_for.max(now - self.since))),
             PathStatus::Unknown => None,

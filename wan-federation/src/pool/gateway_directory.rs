@@ -38,9 +38,9 @@ struct GatewayHost {
 /// Formats the gateways of a server for its profile, without the default port.
 pub fn format_tag(gateways: &[String]) -> String {
     let default_port = format!(":{}", seeds::DEFAULT_PORT);
-    let named = gateways.iter().map(|it| seeds::with_port(it));
+    let named = gateways.iter().map(|gateway| seeds::with_port(gateway));
     named
-        .map(|it| it.strip_suffix(&default_port).unwrap_or(&it).to_owned())
+        .map(|host| host.strip_suffix(&default_port).unwrap_or(&host).to_owned())
         .collect::<Vec<_>>()
         .join(",")
 }
@@ -48,7 +48,7 @@ pub fn format_tag(gateways: &[String]) -> String {
 /// Parses the gateways in a server's profile; adds the default port.
 fn parse_tag(profile: &MemberProfile) -> Option<Vec<String>> {
     let named = profile.tags.get(gateway::GATEWAYS_TAG)?.split(',');
-    let named = named.map(str::trim).filter(|it| !it.is_empty());
+    let named = named.map(str::trim).filter(|host| !host.is_empty());
     Some(named.take(gateway::GATEWAYS_MAX).map(seeds::with_port).collect())
 }
 
@@ -104,6 +104,7 @@ impl GatewayDirectory {
                 (None, None) => {}
             }
         }
+
         // A local server that is not in the pool yet is joined by its address there.
         for (in_pool, (_, wan)) in &self.local_servers {
             routes.add_gateways(*in_pool, [*wan]);
@@ -144,7 +145,7 @@ impl GatewayDirectory {
         for host in hosts {
             let found = match host.parse() {
                 Ok(addr) => vec![addr],
-                Err(_) => self.hosts.get(host).map(|it| it.addrs.clone()).unwrap_or_default(),
+                Err(_) => self.hosts.get(host).map(|known| known.addrs.clone()).unwrap_or_default(),
             };
             for addr in found {
                 if !addrs.contains(&addr) {
@@ -157,11 +158,13 @@ impl GatewayDirectory {
 
     /// Updates the host names to resolve: those of all present members.
     fn track_hosts(&mut self, members: &[PoolMember]) {
-        let named =
-            members.iter().filter(|it| is_present(it)).filter_map(|it| parse_tag(&it.profile));
+        let named = members
+            .iter()
+            .filter(|member| is_present(member))
+            .filter_map(|member| parse_tag(&member.profile));
         let named = self.own.clone().into_iter().chain(named.flatten());
         let wanted: BTreeSet<String> =
-            named.filter(|it| it.parse::<SocketAddr>().is_err()).take(HOSTS_MAX).collect();
+            named.filter(|host| host.parse::<SocketAddr>().is_err()).take(HOSTS_MAX).collect();
         self.hosts.retain(|name, _| wanted.contains(name));
         for name in wanted {
             self.hosts.entry(name).or_default();

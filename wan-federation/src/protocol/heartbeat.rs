@@ -42,9 +42,8 @@ pub struct Heartbeat {
 impl Heartbeat {
     /// Returns at most [`HEARTBEAT_PAYLOAD_LEN_MAX`] bytes.
     pub fn encode(&self) -> Bytes {
-        // Some named numbers and two datacenters take less than 300 bytes and can't fail to be encoded
-        // in memory. Otherwise, an empty payload would correctly mean "unknown".
-        let bytes = msgpack::encode(self).unwrap_or_default();
+        let bytes = msgpack::encode(self).expect("plain values can be encoded in memory");
+        // Only the sites can exceed the limit: the other fields take less than 300 bytes.
         if bytes.len() > HEARTBEAT_PAYLOAD_LEN_MAX && !self.sites.is_empty() {
             return Self { sites: VoterLayout::default(), ..self.clone() }.encode();
         }

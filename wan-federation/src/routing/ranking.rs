@@ -99,7 +99,7 @@ pub fn rank(
     consistency: EnvelopeConsistency,
     spread: u64,
 ) -> Vec<usize> {
-    let nearest = candidates.iter().filter_map(|c| c.rtt).min().unwrap_or_default();
+    let nearest = candidates.iter().filter_map(|candidate| candidate.rtt).min().unwrap_or_default();
     let mut ranked: Vec<usize> = (0..candidates.len()).collect();
     ranked.sort_by_cached_key(|&index| {
         let candidate = &candidates[index];
@@ -115,7 +115,8 @@ pub fn rank(
         let turn = (index as u64).wrapping_add(spread) % candidates.len() as u64;
         (candidate.reachability, leader_rank, distance, turn)
     });
-    if candidates.iter().any(|c| c.reachability != ServerReachability::Down) {
+
+    if candidates.iter().any(|candidate| candidate.reachability != ServerReachability::Down) {
         ranked.retain(|&index| candidates[index].reachability != ServerReachability::Down);
     }
     ranked

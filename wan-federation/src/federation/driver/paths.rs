@@ -68,7 +68,7 @@ impl WanPaths {
         reports: &BTreeMap<ServerKey, PathReport>,
     ) -> Vec<GossipInput> {
         let is_up = |path: &WantedPath| {
-            reports.get(&path.server).is_some_and(|it| it.link == LinkState::Up)
+            reports.get(&path.server).is_some_and(|report| report.link == LinkState::Up)
         };
         let up = self.wanted.iter().filter(|(_, path)| is_up(path));
         let up: BTreeSet<SocketAddr> = up.map(|(addr, _)| *addr).collect();
@@ -129,6 +129,7 @@ fn report(path: &link::PeerPath, member: &MemberProfile) -> PathReport {
         (PathState::Dialing { after: Some((_, reason)) }, _)
         | (PathState::Down { reason, .. }, _) => LinkState::Down { reason: reason.to_string() },
     };
+
     // What the link knows about another server at this address says nothing about the member.
     let own = Some(path).filter(|_| other_peer.is_none());
     PathReport {

@@ -61,6 +61,7 @@ impl PendingHandshakes {
         if datagram.len() > BUFFERED_LEN_MAX {
             return HelloResult::Invalid;
         }
+
         let Some(waiting) = self.0.get_mut(&key) else {
             let mut hello = ClientHelloAssembler::new(dcid);
             return match hello.add_datagram(datagram) {
@@ -71,6 +72,7 @@ impl PendingHandshakes {
                 Err(_) => HelloResult::Invalid,
             };
         };
+
         if waiting.datagrams.len() >= BUFFERED_MAX {
             return HelloResult::Invalid;
         }

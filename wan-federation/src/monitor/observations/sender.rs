@@ -56,13 +56,15 @@ impl ObservationSender {
             // assignment changes, or a server leaves.
             self.up_to_date.clear();
         }
+
         let changed: BTreeMap<ServerKey, Observation> = seen
             .iter()
-            .filter(|(key, now)| {
-                self.sent.get(*key).is_none_or(|before| is_significant(before, now))
+            .filter(|(key, current)| {
+                self.sent.get(*key).is_none_or(|before| is_significant(before, current))
             })
             .map(|(key, seen)| (key.clone(), seen.clone()))
             .collect();
+
         let sequence = self.sequence;
         let encode = |is_full, servers| Observations { sequence, is_full, servers }.encode();
         let mut messages = Vec::new();
@@ -76,6 +78,7 @@ impl ObservationSender {
             messages.extend(others.map(|name| (name.clone(), body.clone())));
             self.up_to_date.clone_from(peers);
         }
+
         if removed {
             self.sent.clone_from(seen);
         } else {

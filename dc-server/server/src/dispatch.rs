@@ -46,7 +46,6 @@ use api::{
 };
 use certs::{link::RETRIES_RENEWED_AFTER, progress};
 use client::forward_proxy::ForwardProxies;
-use parking_lot::Mutex;
 use raft::{LeadershipStatus, RaftLeader, coordinates::CoordinateWriter};
 use tokio::time::{Instant, timeout_at};
 use topology::{Datacenter, NodeRole, Primary};
@@ -75,7 +74,7 @@ use crate::{
         forward::{deadline_error, decode_answer, envelope},
         retry::{self, Attempts, RetryReason, deposed},
     },
-    failover::{Failover, requests::FailoverRequests},
+    failover::{Failover, handlers::FailoverHandlers},
     federation::{
         mirror::{
             Mirrors,
@@ -93,9 +92,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Dispatcher {
     pub context: Arc<Context>,
-    pub failover: Arc<FailoverRequests>,
+    pub failover: FailoverHandlers,
     pub mesh: Arc<MeshRequests>,
     pub keyring: Keyring,
+    /// Answers the lookups that may fail over.
+    lookups: Arc<Failover>,
     acl: AclRequests,
     cluster: ClusterRequests,
     confirmation: NodeConfirmation,
@@ -139,13 +140,8 @@ impl Dispatcher {
         let key_sets = KeySets::new(features.proxies);
         Arc::new(Self {
             context: context(),
-            failover: Arc::new(FailoverRequests {
-                context: context(),
-                failover,
-                mirrors: mirrors.clone(),
-                traffic: traffic.clone(),
-                readiness: Mutex::default(),
-            }),
+            failover: FailoverHandlers::new(&shared, &failover, traffic.clone()),
+            lookups: failover,
             mesh: Arc::new(MeshRequests { context: context(), config: features.mesh, traffic }),
             keyring: Keyring::new(context(), features.gossip_key.0),
             acl: AclRequests { context: context(), replication, key_sets, data_dir },
@@ -194,7 +190,7 @@ impl Dispatcher {
         let mut answer = exported.run(answer, SpanResult::of_operation).await;
         self.context.explain_local_token(&request, &mut answer);
         if let (Some(dc), Ok(answer)) = (remote, &answer) {
-            let usage = self.failover.failover.usage();
+            let usage = self.lookups.usage();
             usage.record_request(dc, &request.operation, answer);
         }
         answer

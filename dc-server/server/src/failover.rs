@@ -2,75 +2,69 @@
 //! few healthy instances, or is drained.
 //!
 //! ```text
-//!                                        ┌─▶ cache ─▶ portions ─▶ answer, from the state and the mirrors
-//! view ─▶ decision: ceilings, shares ────┼─▶ moves: timeline, metrics; share_log: the last hour
-//!  ▲                                     └─▶ forecast, on a changed view ─▶ readiness, status of drains
-//!  └── stored sizes (size) and ceilings (progress, pause), steps of drains, outages, failed paths and errors (signals)
+//!                       ┌─▶ answers ─▶ callers
+//! facts ─▶ decision ────┼─▶ reports ─▶ operators
+//!   ▲                   └─▶ returns, signals, drain ─┐
+//!   └───────────────────── Raft ◀────────────────────┘
 //! ```
+//!
+//! A *target* is the instances of a service in one datacenter. Its *ceiling* is the part of the lookups that it
+//! accepts, and its *share* is the part that it gets.
+//!
+//! Each module only uses the modules above it in this table. They share their state in [`Failover`].
+//!
+//! | module | change it for |
+//! | --- | --- |
+//! | [`facts`] | what a decision reads: counts and normal sizes of instances, outages, tags and subsets |
+//! | [`decision`] | who answers: the targets of a policy, their ceilings and shares, `max_failing` |
+//! | [`signals`] | path checks and errors that proxies report, and the moves that they cause |
+//! | [`usage`] | what callers look up, and what they use in other datacenters |
+//! | [`returns`] | when lookups move back: hold-down time, steps, relapses, `failover return` |
+//! | [`answers`](self::answers) | what a caller gets: instances and weights, indexes, blocking queries, the cache |
+//! | [`reports`] | what operators see: log, timeline, metrics, `failover explain`, readiness |
+//! | [`drain`] | planned moves: drains, practices and their schedule |
+//! | [`task`] | the loop that updates the facts and, on the leader, stores the records of services |
+//! | [`handlers`] | how the types that handle requests are connected |
 //!
 //! All inputs are local: the state, the mirrors (this server's copies of the catalogs of other
 //! datacenters), and the health of these datacenters. A lookup with a policy only costs an
 //! additional comparison of versions, and sends no request. Lookups that name a remote datacenter
 //! never fail over. A prepared query applies its own failover settings in any datacenter.
 //!
-//! The answer has its own index, which grows on each server whenever the decision or a version that
-//! it depends on changes. It differs between servers, so a blocking query returns when the index is
-//! different, not only when it is higher. Answers about the catalog have a hash instead: see `catalog`.
+//! # A failover and its return
+//!
+//! 1. The instances of `web` in dc1 fail. On every server, `answers/cache.rs` notices the new version of the catalog
+//!    and decides again. `decision/ceiling.rs` gives dc1 a ceiling of 0, and `decision/shares.rs` gives the lookups to dc2.
+//! 2. On the leader, `task.rs` asks `returns/service_records.rs` for the records of `web`. `returns/progress.rs` lowers
+//!    the stored ceiling of dc1 to 0, and `returns/changes.rs` writes it through Raft.
+//! 3. The instances recover. The lookups stay in dc2, because `decision/candidate.rs` reads the stored ceiling, which is
+//!    now the lowest limit. `reports/forecast/pending_return.rs` tells operators what the return waits for.
+//! 4. If the return is manual, it waits until `returns/requests.rs` has stored the permission of an operator.
+//! 5. After the hold-down time, `returns/progress.rs` raises the stored ceiling in ten steps. Each step is a write, which
+//!    wakes the blocking queries (`answers/monitor.rs`), and which `reports/moves.rs` announces.
+//! 6. At 100 %, the leader removes the ceiling. If dc1 fails during the steps or soon after them, its next hold-down time
+//!    is twice as long.
+//!
+//! After a short outage of a datacenter, `returns/pause.rs` skips steps 3 to 5. A drain returns by its own steps, in
+//! `drain/progress.rs`.
 
-mod answer;
-mod cache;
-pub mod candidate;
-mod catalog;
-pub mod ceiling;
-mod check_limit;
-mod comparison;
-pub mod counts;
+pub mod answers;
 pub mod decision;
 pub mod drain;
-pub(crate) mod explain;
+pub mod facts;
 #[cfg(test)]
 mod fixture;
-pub mod forecast;
-pub(crate) mod hidden_names;
-pub mod merge;
-mod monitor;
-mod moves;
-pub mod outages;
-mod pause;
-pub mod plan;
-mod portions;
-pub mod progress;
-pub mod readiness;
-mod record;
-pub mod requests;
-mod scope;
-mod service_records;
-pub mod share_log;
-mod shares;
+pub mod handlers;
+pub mod reports;
+pub mod returns;
 pub mod signals;
-mod size;
-mod states;
-mod step;
-pub mod subject;
-mod survey;
 pub mod task;
 pub mod usage;
-pub mod view;
 
-use std::{
-    sync::{Arc, atomic::AtomicU64},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::AtomicU64};
 
-use answers::forecast::Reason;
-use api::{
-    catalog::{CatalogLookup, LookupSubject, TargetSelection},
-    config_entry::ConfigEntries,
-    failover_policy::{CallingAgent, DatacenterPreference, FailoverPolicy},
-    rpc::{Answer, AnswerMeta, AnswerOutcome, Blocking, RpcError},
-};
+use api::failover_policy::{CallingAgent, DatacenterPreference, FailoverPolicy};
 use arc_swap::{ArcSwap, ArcSwapOption};
-use bytes::Bytes;
 use parking_lot::Mutex;
 use state::view::StateView;
 use tokio::{sync::watch, time::Instant};
@@ -78,20 +72,22 @@ use topology::Datacenter;
 use wan_federation::{Federation, health::HealthVerdict};
 
 use self::{
-    cache::DecisionKey,
-    outages::MirrorState,
-    share_log::ShareLog,
+    answers::cache::Decisions,
+    facts::{
+        outages::MirrorState,
+        states::RequestStates,
+        subject::FailoverSubject,
+        view::{DatacenterView, FederationView, Observations},
+    },
+    reports::share_log::ShareLog,
+    returns::{service_records::MIRRORS_WAIT, survey::Survey},
     signals::Signals,
-    states::RequestStates,
-    step::LookupRequest,
-    subject::FailoverSubject,
     usage::Usage,
-    view::{DatacenterView, FederationView, Observations},
 };
 use crate::{
     context::access::engine::RequestAccess,
-    federation::mirror::{Mirror, Mirrors},
-    query::{self, QueryEngine, VisibleChanges},
+    federation::mirror::Mirrors,
+    query::{QueryEngine, VisibleChanges},
 };
 
 /// Decides which datacenter answers the lookups of a server.
@@ -110,7 +106,7 @@ pub struct Failover {
     health_changes: Option<watch::Receiver<u64>>,
     /// Counts the changes of the datacenters' order by distance; `None` without a federation.
     order_changes: Option<watch::Receiver<u64>>,
-    decisions: cache::Decisions,
+    decisions: Decisions,
     usage: Usage,
     signals: Signals,
     share_log: Mutex<ShareLog>,
@@ -122,7 +118,7 @@ pub struct Failover {
     /// another datacenter reports. That invalidates cached decisions and wakes blocking queries.
     observations_version: watch::Sender<u64>,
     /// `None` unless this server is the leader.
-    survey: ArcSwapOption<survey::Survey>,
+    survey: ArcSwapOption<Survey>,
     /// When this server started. Points in time of the type `Duration` in this module count from here.
     start: Instant,
     /// The next random seed, for the jitter of blocking queries, and for prepared queries to draw a
@@ -166,7 +162,7 @@ impl Failover {
             health_changes: federation.as_ref().map(Federation::health_changes),
             order_changes: federation.as_ref().map(Federation::order_changes),
             federation,
-            decisions: cache::Decisions::default(),
+            decisions: Decisions::default(),
             usage: Usage::default(),
             signals: Signals::default(),
             share_log: Mutex::default(),
@@ -213,18 +209,6 @@ impl Failover {
             .with_observations(self.observations.load_full())
     }
 
-    /// Returns the view for the callers in `remote_caller`, or for local callers if it is `None`. Fails if
-    /// this server has no mirror of the callers' datacenter.
-    fn view_for(
-        &self,
-        states: &mut RequestStates<'_>,
-        remote_caller: Option<&Datacenter>,
-    ) -> Result<FederationView, RpcError> {
-        let view = self.view_with(states);
-        let Some(dc) = remote_caller else { return Ok(view) };
-        view.for_callers_in(dc).ok_or_else(|| no_mirror(dc))
-    }
-
     /// Returns whether the default policy tries the nearest datacenters. Resolvers always name their targets.
     fn services_follow_distance(&self) -> bool {
         self.default.as_ref().is_some_and(|it| matches!(it.to, DatacenterPreference::Nearest(_)))
@@ -244,7 +228,7 @@ impl Failover {
     /// Returns whether the server has run long enough that it should know all datacenters. This
     /// only checks the time since its start.
     pub fn knows_federation(&self) -> bool {
-        self.start.elapsed() > service_records::MIRRORS_WAIT
+        self.start.elapsed() > MIRRORS_WAIT
     }
 
     /// Returns the datacenters that an operator has removed from the federation.
@@ -252,120 +236,4 @@ impl Failover {
         let removals = self.federation.as_ref().map(Federation::removals).unwrap_or_default();
         removals.iter().filter(|it| !it.is_lifted).map(|it| it.dc.clone()).collect()
     }
-
-    /// Returns whether failover handles a lookup. It handles prepared queries, catalog reads with
-    /// `catalog_failover`, and health lookups without `no_failover` that have a resolver, a default
-    /// policy or a target selection (subset, preferred datacenter, standby or gateway).
-    pub fn applies_to(&self, lookup: &CatalogLookup) -> bool {
-        match &lookup.subject {
-            LookupSubject::Health { service, .. } if !lookup.selection.no_failover => {
-                lookup.selection.target != TargetSelection::default()
-                    || self.default.is_some()
-                    || self.local.view.load().config_entries().resolver(service).is_some()
-            }
-            LookupSubject::Query(_) => true,
-            _ => lookup.selection.catalog_failover,
-        }
-    }
-
-    /// Answers a health lookup, a prepared query or a catalog read with what the token may read, after
-    /// waiting for a change if `blocking` has an index. May record the lookup in the usage table. Fails if a
-    /// needed mirror is missing. `last_contact` returns the age of the callers' state after the wait.
-    pub async fn answer(
-        self: &Arc<Self>,
-        lookup: &CatalogLookup,
-        caller: LookupCaller<'_>,
-        blocking: Option<Blocking>,
-        last_contact: impl FnOnce() -> Duration,
-    ) -> Result<Answer, RpcError> {
-        if lookup.selection.catalog_failover {
-            let answer = Box::pin(self.answer_catalog(lookup, caller, blocking));
-            return Ok(with_contact(answer.await?, last_contact()));
-        }
-        let key = self.decision_key(lookup, caller.remote)?;
-        let request =
-            LookupRequest { lookup, key: &key, agent: caller.agent, access: caller.access };
-        if let Some(blocking) = blocking.filter(|blocking| blocking.index > 0) {
-            query::check_lookup(lookup)?;
-            self.wait_for_visible(request, blocking).await?;
-        }
-        let last_contact = last_contact();
-        Ok(with_contact(self.run_step(request, Self::current_answer).await?, last_contact))
-    }
-
-    fn current_answer(&self, request: LookupRequest<'_>) -> Result<Answer, RpcError> {
-        let LookupRequest { lookup, key, .. } = request;
-        let mut states = self.states();
-        match self.decide_cached(&mut states, key)? {
-            Some(cached) => {
-                let answer = self.build_answer(&mut states, request, &cached)?;
-                self.record_use(lookup, key, &cached);
-                Ok(answer)
-            }
-            None => {
-                let index = key.subject.rules_index(&states.local).max(1);
-                let meta = AnswerMeta { index, ..AnswerMeta::default() };
-                Ok(Answer { outcome: AnswerOutcome::Absent, meta, body: Bytes::new() })
-            }
-        }
-    }
-
-    fn decision_key(
-        &self,
-        lookup: &CatalogLookup,
-        remote_caller: Option<&Datacenter>,
-    ) -> Result<DecisionKey, RpcError> {
-        let Some(subject) = FailoverSubject::from_lookup(lookup, &self.local.view.load()) else {
-            let reason = "failover only applies to lookups of a service's health";
-            return Err(RpcError::Bad(reason.to_owned()));
-        };
-        Ok(DecisionKey { remote_caller: remote_caller.cloned(), subject })
-    }
-
-    /// Waits until the index of the answer, as the caller's token sees it, differs from `blocking.index`, or
-    /// the wait time ends. Changes of instances that the token may not read do not end the wait.
-    async fn wait_for_visible(
-        self: &Arc<Self>,
-        request: LookupRequest<'_>,
-        blocking: Blocking,
-    ) -> Result<(), RpcError> {
-        if request.access.here().is_unrestricted() {
-            return self.wait(request, blocking).await;
-        }
-        // Returns the index of the decision, to wait on, or `None` if the caller's answer has changed.
-        let unchanged = move |this: &Self, request: LookupRequest<'_>| {
-            let mut states = this.states();
-            let Some(cached) = this.decide_cached(&mut states, request.key)? else {
-                return Ok(None);
-            };
-            let is_same = cached.decision.reason == Reason::NoMirror
-                || this.build_answer(&mut states, request, &cached)?.meta.index == blocking.index;
-            Ok(is_same.then_some(cached.index))
-        };
-        let until = Instant::now() + blocking.wait;
-        while Instant::now() < until {
-            let Some(index) = self.run_step(request, unchanged).await? else { break };
-            let wait = until.saturating_duration_since(Instant::now());
-            self.wait(request, Blocking { index, wait }).await?;
-        }
-        Ok(())
-    }
-}
-
-/// Sets the age of an answer to `last_contact`, unless a mirror in the answer is even older.
-/// `last_contact` is the time since the last contact with the leader or, for remote callers, the
-/// age of the mirror of their datacenter.
-fn with_contact(answer: Answer, last_contact: Duration) -> Answer {
-    let last_contact = answer.meta.last_contact.max(last_contact);
-    Answer { meta: AnswerMeta { last_contact, ..answer.meta }, ..answer }
-}
-
-/// Returns the error for a datacenter that has no mirror yet. It is `NoServer` because agents react to that
-/// error by answering from their caches.
-fn no_mirror(dc: &Datacenter) -> RpcError {
-    RpcError::NoServer { dc: dc.clone(), reason: format!("no mirror of {dc} yet: retry later") }
-}
-
-fn mirror_age(mirror: &Mirror) -> Duration {
-    mirror.age().unwrap_or(Duration::MAX)
 }

@@ -6,7 +6,7 @@
 //! ```text
 //! dispatch/     where a request is answered, its rate, and which feature handles it
 //!
-//! failover/     which datacenters answer a lookup; explain, drain/, readiness/, usage/
+//! failover/     which datacenters answer a lookup: facts/, decision/, answers/, reports/; returns/, drain/, signals/, usage/
 //! federation/   status, timeline, removal, mirror/, primary/
 //! mesh/         the CA of the service mesh, intentions, reports of proxies
 //! cluster/      duties of the leader, bootstrap/, autopilot/, keyring/, sessions/, snapshots/

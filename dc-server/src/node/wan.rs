@@ -18,7 +18,10 @@ use server::{
     cluster::id::ClusterId,
     context::primary::PromotionRequest,
     dispatch::server_agent::ServerAgent,
-    failover::{drain::task::DrainCoordinator, signals::task::SignalRecorder},
+    failover::{
+        drain::task::DrainCoordinator, reports::readiness::task::watch_readiness,
+        returns::survey::Surveyor, signals::task::SignalRecorder,
+    },
     federation::{
         lost_members,
         mirror::{self, MIRRORS_TAG, Mirrors, policy::StalenessLimits, task::MirrorPuller},
@@ -146,18 +149,19 @@ pub(super) fn tasks(
     let dispatch = &server.dispatch;
     let mut tasks = Vec::<BackgroundTask>::new();
     let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
-    let signals = SignalRecorder::new(dispatch.failover.clone(), config.mesh.default_intention);
+    let signals =
+        SignalRecorder::new(dispatch.failover.signals.clone(), config.mesh.default_intention);
     tasks.push(Box::pin(signals.run()));
-    tasks.push(Box::pin(dispatch.failover.clone().prune_usage()));
-    tasks.push(Box::pin(dispatch.failover.clone().run_survey()));
+    tasks.push(Box::pin(dispatch.failover.usage.clone().prune_usage()));
+    tasks.push(Box::pin(Surveyor::new(dispatch.failover.usage.clone()).run()));
     if let Some(federation) = server.federation.clone() {
         let coordinator = DrainCoordinator {
-            requests: dispatch.failover.clone(),
+            requests: dispatch.failover.drains.clone(),
             federation: federation.clone(),
             schedule: config.practice.clone(),
         };
-        tasks.push(Box::pin(DrainCoordinator::watch_readiness(
-            dispatch.failover.clone(),
+        tasks.push(Box::pin(watch_readiness(
+            dispatch.failover.readiness.clone(),
             federation.clone(),
         )));
         tasks.push(Box::pin(coordinator.run()));

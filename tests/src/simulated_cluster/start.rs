@@ -53,8 +53,8 @@ use server::{
         server_agent::{FederationService, ServerAgent, watch_leader},
     },
     failover::{
-        Failover, LocalState, drain::task::DrainCoordinator, signals::task::SignalRecorder,
-        task::FailoverRecorder,
+        Failover, LocalState, drain::task::DrainCoordinator, returns::survey::Surveyor,
+        signals::task::SignalRecorder, task::FailoverRecorder,
     },
     federation::{
         mirror::{self, MIRRORS_TAG, Mirrors, task::MirrorPuller},
@@ -248,16 +248,17 @@ impl NodeStart {
         let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
         tokio::spawn(FailoverRecorder::new(failover, server.raft.clone()).run());
         let coordinator = DrainCoordinator {
-            requests: dispatch.failover.clone(),
+            requests: dispatch.failover.drains.clone(),
             federation: federation.clone(),
             schedule: None,
         };
         tokio::spawn(coordinator.run());
         tokio::spawn(
-            SignalRecorder::new(dispatch.failover.clone(), api::acl::DefaultPolicy::Allow).run(),
+            SignalRecorder::new(dispatch.failover.signals.clone(), api::acl::DefaultPolicy::Allow)
+                .run(),
         );
-        tokio::spawn(dispatch.failover.clone().prune_usage());
-        tokio::spawn(dispatch.failover.clone().run_survey());
+        tokio::spawn(dispatch.failover.usage.clone().prune_usage());
+        tokio::spawn(Surveyor::new(dispatch.failover.usage.clone()).run());
         tokio::spawn(dispatch.context.clone().exchange_actions());
         let (context, client) = parts();
         let mirrors = dispatch.mirrors().clone();

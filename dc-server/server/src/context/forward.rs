@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use topology::{Datacenter, MemberProfile, NodeName, NodeRole};
 use tracing::debug;
 use wan_federation::{
-    Envelope, Federation, ForwardError, Forwarded,
+    DatacenterHealth, Envelope, Federation, ForwardError, Forwarded,
     protocol::{REFUSED_LEADERLESS, REFUSED_OUTCOME_UNKNOWN},
 };
 
@@ -204,6 +204,12 @@ impl Context {
     pub(crate) fn remote_datacenters(&self) -> Vec<Datacenter> {
         let all = self.federation.iter().flat_map(Federation::datacenters).map(|(dc, _)| dc);
         all.filter(|dc| *dc != self.home).collect()
+    }
+
+    /// Returns whether a datacenter is marked as lost.
+    pub(crate) fn is_lost(&self, dc: &Datacenter) -> bool {
+        let mut known = self.federation.iter().flat_map(Federation::datacenters);
+        known.any(|(name, verdict)| name == *dc && verdict.health == DatacenterHealth::Lost)
     }
 
     /// Sends a request to several datacenters in parallel.

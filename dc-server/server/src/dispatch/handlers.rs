@@ -100,11 +100,11 @@ impl Dispatcher {
             Op::FederationRemove { dc, mode } => {
                 run(federation.remove_datacenter(request, dc, *mode))
             }
-            Op::RemoteUsage { scope } => run(failover.answer_usage(request, *scope)),
+            Op::RemoteUsage { scope } => run(failover.usage.answer_usage(request, *scope)),
             Op::ExchangeActions { actions, digest, scope } => {
                 run(self.context.answer_actions(actions, *digest, *scope))
             }
-            Op::DrainStatus => run(failover.drain_status(request, token)),
+            Op::DrainStatus => run(failover.drains.drain_status(request, token)),
             Op::Union(union) => run(self.answer_union(request, union)),
             Op::EventFire(event) => run(cluster.fire(event)),
             Op::SignLeaf(leaf) => Ready(mesh.sign_leaf(request, leaf)?),
@@ -139,14 +139,14 @@ impl Dispatcher {
             Op::PromotionCheck => run(left_behind::answer(&self.context, token)),
             Op::PrimaryHoldings { primary } => run(left_behind::holdings(&self.context, primary)),
             Op::FailoverExplain(explain) => Read(StateRead::Explain(explain)),
-            Op::FailoverReturn { service } => run(failover.permit_return(request, service)),
-            Op::Readiness { dc } => run(failover.readiness(request, dc.as_ref(), token)),
-            Op::HeldLocks { sessions_and_keys } => Ready(failover.held_locks(sessions_and_keys)?),
-            Op::Drain(drain) => run(failover.change_drain(request, drain, token)),
+            Op::FailoverReturn { service } => run(failover.returns.permit_return(request, service)),
+            Op::Readiness { dc } => run(failover.readiness.answer(request, dc.as_ref(), token)),
+            Op::HeldLocks { sessions_and_keys: pairs } => Ready(failover.usage.held_locks(pairs)?),
+            Op::Drain(drain) => run(failover.drains.change_drain(request, drain, token)),
             Op::CaChange(change) => run(mesh.change_ca(request, change)),
             Op::IntentionChange(change) => run(mesh.change_intention(request, change, token)),
             Op::ReportTraffic(report) => Ready(self.record_traffic(report, token)?),
-            Op::Signals(signal) => run(failover.answer_signals(request, signal, token)),
+            Op::Signals(signal) => run(failover.signals.answer_signals(request, signal, token)),
             Op::MeshTraffic => Ready(mesh.mesh_traffic(token)?),
         })
     }
@@ -159,7 +159,7 @@ impl Dispatcher {
         let recorded = self.mesh.record_traffic(report);
         // The errors of a valid report count even if other reports have filled the table of traffic.
         if matches!(recorded, Ok(_) | Err(RpcError::Busy(_))) {
-            self.failover.record_errors(report, token);
+            self.failover.signals.record_errors(report, token);
         }
         recorded
     }

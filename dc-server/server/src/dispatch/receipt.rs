@@ -49,7 +49,7 @@ impl Dispatcher {
             Operation::Lookup(_) if mirrored.is_some() => true,
             // A drain counts each lookup.
             Operation::Lookup(lookup) => {
-                !self.failover.may_fail_over(&request, lookup, &authorizer)
+                !self.lookups.may_fail_over(&request, lookup, &authorizer)
                     && !state.drains().all().any(DatacenterDrain::is_active)
             }
             _ => false,
@@ -113,7 +113,7 @@ impl ReadReceipt for Receipt {
     fn count(&self) {
         let route = match &self.mirrored {
             Some((dc, _)) => {
-                let usage = self.dispatch.failover.failover.usage();
+                let usage = self.dispatch.lookups.usage();
                 usage.record_repetition(dc, &self.request.operation);
                 Route::Mirror(dc.clone())
             }

@@ -75,7 +75,7 @@ impl Dispatcher {
         if let Operation::Lookup(lookup) = &request.operation
             && request.dc.as_ref() == Some(caller)
             && caller != home
-            && self.failover.failover.applies_to(lookup)
+            && self.lookups.applies_to(lookup)
             && match &lookup.subject {
                 LookupSubject::Health { service, .. } => {
                     self.context.authorize(&request, caller)?.may_read(Resource::Service, service)
@@ -102,7 +102,7 @@ impl Dispatcher {
             let reason = format!("the fallback datacenter has no recent mirror of {caller}");
             return Err(RpcError::Disconnected(reason));
         };
-        let failover = &self.failover.failover;
+        let failover = &self.lookups;
         let age = || mirror.age().unwrap_or(Duration::MAX);
         let read = async |authorizer: &Arc<Authorizer>, blocking| {
             let access = self.context.request_access(request, authorizer);

@@ -71,7 +71,7 @@ impl Dispatcher {
             // The query may have waited for minutes.
             confirm_leadership().await?;
         }
-        self.failover.record_lookup(request, &answer);
+        self.lookups.record_last_answer(request, &answer);
         let known_leader = Some(role == AnswerRole::Leader || raft.leader().is_some());
         let meta = AnswerMeta { known_leader, consistency: request.consistency, ..answer.meta };
         Ok(Answer { meta, ..answer })
@@ -98,10 +98,10 @@ impl Dispatcher {
                 Box::pin(mirror::answer_feed(view, queries, feed, request, contact)).await?
             }
             StateRead::Explain(explain) => {
-                Box::pin(self.failover.explain(request, explain, authorizer)).await?
+                Box::pin(self.failover.forecasts.explain(request, explain, authorizer)).await?
             }
             StateRead::Lookup(lookup)
-                if self.failover.may_fail_over(request, lookup, authorizer) =>
+                if self.lookups.may_fail_over(request, lookup, authorizer) =>
             {
                 Box::pin(self.fail_over(request, lookup, authorizer, blocking)).await?
             }
@@ -144,7 +144,7 @@ impl Dispatcher {
         let access = self.context.request_access(request, authorizer);
         let caller = LookupCaller { remote: None, agent: request.agent, access: &access };
         let contact = || self.context.raft.last_contact();
-        self.failover.failover.answer(lookup, caller, blocking, contact).await
+        self.lookups.answer(lookup, caller, blocking, contact).await
     }
 
     /// Answers a blocking lookup of a service that has no policy. Its first policy ends the wait, too.
@@ -161,7 +161,7 @@ impl Dispatcher {
         let operation = &request.operation;
         tokio::select! {
             biased;
-            () = self.failover.wait_for_policy(request, lookup, authorizer) => {}
+            () = self.lookups.wait_for_policy(request, lookup, authorizer) => {}
             answer = blocking::answer(raft.view(), queries, operation, authorizer, blocking, seed, contact) => {
                 return answer;
             }

@@ -14,19 +14,26 @@
 //! Lookups over HTTP and DNS, prepared queries, proxies and fallback servers are answered with the
 //! decision. Forecasts, the readiness and the status of drains use it, too.
 //!
-//! A lookup with tags or a filter is decided by the instances that it selects ([`super::scope`]).
+//! A lookup with tags or a filter is decided by the instances that it selects ([`super::facts::scope`]).
+
+pub mod candidate;
+pub mod ceiling;
+pub(super) mod check_limit;
+pub(super) mod comparison;
+pub mod plan;
+pub(super) mod record_format;
+pub(super) mod shares;
 
 use answers::forecast::{AnsweringInstances, Reason};
 use api::{failover_policy::FailoverPolicy, prepared_query::QuerySpec, rpc::RpcError};
 
-use super::{
+use self::{
     candidate::{Candidate, Targets},
     ceiling::{Ceiling, Evidence, Exemption, TargetStatus, ceilings},
-    plan::{FailoverPlan, FailoverTarget, plan_subject},
-    shares::{self, EPSILON, divide, intact_share, percent},
-    subject::FailoverSubject,
-    view::FederationView,
+    plan::{FailoverPlan, plan_subject},
+    shares::{EPSILON, divide, intact_share, percent},
 };
+use super::facts::{subject::FailoverSubject, target::FailoverTarget, view::FederationView};
 
 #[derive(Debug, Clone)]
 pub struct Decision {

@@ -17,7 +17,7 @@ pub mod objections;
 pub mod progress;
 pub mod receivers;
 pub mod remaining;
-pub(crate) mod requests;
+pub mod requests;
 pub mod schedule;
 pub(crate) mod status;
 pub mod task;

@@ -13,11 +13,12 @@ use topology::Datacenter;
 use wan_federation::DatacenterHealth;
 
 use super::{
-    candidate::Candidate,
-    ceiling::TargetStatus,
-    plan::FailoverTarget,
-    subject::{FailoverSubject, ServiceSubject},
-    view::{DatacenterView, FederationView},
+    decision::{candidate::Candidate, ceiling::TargetStatus},
+    facts::{
+        subject::{FailoverSubject, ServiceSubject},
+        target::FailoverTarget,
+        view::{DatacenterView, FederationView},
+    },
 };
 
 pub(super) fn dc(number: usize) -> Datacenter {

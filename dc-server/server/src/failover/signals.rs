@@ -1,6 +1,6 @@
 //! What callers experience: whether they can connect to the instances that would take over (a
 //! path), and how many of their requests fail. Both are findings of the readiness, and can move
-//! lookups away by lowering the ceiling of a target ([`super::ceiling`]): a path if it fails for all
+//! lookups away by lowering the ceiling of a target ([`super::decision::ceiling`]): a path if it fails for all
 //! agents and these are at least two, and errors if the policy's `on_errors` is `move`.
 //!
 //! ```text
@@ -21,7 +21,7 @@ pub mod evidence;
 mod observer_series;
 pub mod paths;
 mod probes;
-pub(crate) mod requests;
+pub mod requests;
 mod route_results;
 mod routes;
 pub mod task;

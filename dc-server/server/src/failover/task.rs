@@ -1,5 +1,5 @@
-//! Every server counts the instances of all services ([`super::counts`]). The leader also stores the sizes and the
-//! ceilings of their targets ([`super::service_records`]), so that all servers give the same answers, also after a restart.
+//! Every server counts the instances of all services ([`super::facts::counts`]). The leader also stores the sizes and the
+//! ceilings of their targets ([`super::returns::service_records`]), so that all servers give the same answers, also after a restart.
 //!
 //! ```text
 //! catalogs of all datacenters ──▶ changed services ──▶ records ──▶ Raft ──▶ decisions of all servers
@@ -13,15 +13,14 @@ use std::{
     time::Duration,
 };
 
-use api::{catalog::fold, config_entry::SERVICE_RESOLVER, filter, rpc::RpcError};
+use api::{catalog::fold, config_entry::SERVICE_RESOLVER, rpc::RpcError};
 use host::blocking::in_place;
 use raft::Raft;
 use state::{
-    LogCommand, WriteOp,
     catalog::{CatalogPart, FoldedKey},
     command::support::CommandGroup,
-    failovers::{FailoverTable, ServiceFailover},
-    sizes::{LookupScope, ServiceSizes, SizeTable},
+    failovers::FailoverTable,
+    sizes::{ServiceSizes, SizeTable},
     view::CurrentState,
     watch::WatchTopic,
 };
@@ -35,14 +34,19 @@ use wan_federation::{DatacenterHealth, Federation};
 
 use super::{
     Failover,
-    check_limit::failing_percent,
-    counts::CountWriter,
-    moves::MoveReporter,
-    outages::MirrorState,
-    service_records::{RecordFacts, ServiceTimers},
-    share_log::ShareSampler,
-    survey::Survey,
-    view::{FederationView, Observations},
+    decision::check_limit::failing_percent,
+    facts::{
+        counts::CountWriter,
+        outages::MirrorState,
+        scope::is_slow,
+        view::{FederationView, Observations},
+    },
+    reports::{moves::MoveReporter, share_log::ShareSampler},
+    returns::{
+        changes::RecordChanges,
+        service_records::{RecordFacts, ServiceTimers},
+        survey::Survey,
+    },
 };
 
 /// How long the recorder waits for a change of local instances or health checks before it looks for
@@ -51,12 +55,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Pause after a check, so that frequent changes are checked together.
 const CHECK_PAUSE: Duration = Duration::from_millis(20);
-
-/// Maximum number of services in one Raft command.
-const BATCH_LEN: usize = 256;
-
-/// Maximum number of targets in one Raft command, unless one service has more. Each name may contain a filter.
-const BATCH_TARGETS_MAX: usize = 1024;
 
 pub struct FailoverRecorder {
     failover: Arc<Failover>,
@@ -76,13 +74,6 @@ pub struct FailoverRecorder {
     /// The rules at the last check, as leader or follower. If the present rules differ, the shares of all
     /// services are sampled again.
     sampled: Option<FailoverRules>,
-}
-
-/// The records to write. The default record removes its service.
-#[derive(Default)]
-pub(super) struct RecordChanges {
-    pub(super) failovers: Vec<(FoldedKey, ServiceFailover)>,
-    pub(super) sizes: Vec<(FoldedKey, ServiceSizes)>,
 }
 
 /// The inputs that all services share. If one of them changes, every service must be checked again.
@@ -263,44 +254,6 @@ impl FailoverRecorder {
         }
         Ok(changes)
     }
-}
-
-impl RecordChanges {
-    /// Writes ceilings before sizes: a tag or subset uses the ceilings of its whole service until its size is stored.
-    pub(super) async fn write(&self, raft: &Raft) -> Result<(), RpcError> {
-        let failovers = batches(&self.failovers, |record| record.ceilings.len());
-        let failovers = failovers.map(|services| WriteOp::SetFailovers { services });
-        let sizes = batches(&self.sizes, |sizes| sizes.targets.len());
-        for op in
-            Vec::from_iter(failovers.chain(sizes.map(|services| WriteOp::SetSizes { services })))
-        {
-            let written = raft.write(LogCommand::new(None, &op)).await;
-            written.map_err(|error| RpcError::Failed(error.to_string()))?;
-        }
-        Ok(())
-    }
-}
-
-/// Divides records into the contents of Raft commands.
-fn batches<R: Clone>(
-    mut records: &[(FoldedKey, R)],
-    targets: fn(&R) -> usize,
-) -> impl Iterator<Item = Vec<(FoldedKey, R)>> {
-    std::iter::from_fn(move || {
-        let mut sum = 0;
-        let fitting = records.iter().take(BATCH_LEN).take_while(|(_, record)| {
-            sum += targets(record);
-            sum <= BATCH_TARGETS_MAX
-        });
-        let (batch, rest) = records.split_at_checked(fitting.count().max(1))?;
-        records = rest;
-        Some(batch.to_vec())
-    })
-}
-
-/// Regular expressions take too long for the threads that serve requests.
-pub(super) fn is_slow(scope: &LookupScope) -> bool {
-    scope.filter.as_ref().is_some_and(|it| filter::has_patterns(&it.expression))
 }
 
 /// Adds the services whose resolvers redirect or fail over to a changed service, directly or through other

@@ -6,7 +6,7 @@
 //! so until that entry would have expired.
 
 mod remote_uses;
-pub(crate) mod requests;
+pub mod requests;
 pub mod store;
 
 use std::{
@@ -16,8 +16,8 @@ use std::{
 };
 
 use api::{
-    catalog::{CONSUL_SERVICE, LookupSubject, Text, fold},
-    drill::{KEY_PREFIX, TEST_SERVICE},
+    catalog::{LookupSubject, Text, fold},
+    drill::KEY_PREFIX,
     rpc::{Answer, AnswerOutcome, Operation, RecordRead, RecordWrite, TxnOp},
 };
 use parking_lot::Mutex;
@@ -28,8 +28,8 @@ use topology::{Datacenter, duration};
 
 use self::remote_uses::RemoteUseTable;
 use super::{
+    facts::subject::{FailoverSubject, is_internal_service},
     signals::{evidence::TargetObservers, paths::PathCoverage},
-    subject::FailoverSubject,
 };
 use crate::mesh::traffic::TrafficTotals;
 
@@ -153,12 +153,6 @@ pub struct Usage {
     /// Increases when a new entry belongs in `usage.json` or a request removes an entry, so that
     /// the file is saved soon. Expiry does not change it.
     version: AtomicU64,
-}
-
-/// Returns whether a service belongs to Causeway itself: `consul`, or the test service of drills.
-/// Such a service neither needs failover nor holds up a drain.
-pub fn is_internal_service(name: &str) -> bool {
-    [CONSUL_SERVICE, TEST_SERVICE].iter().any(|own| own.eq_ignore_ascii_case(name))
 }
 
 impl Usage {

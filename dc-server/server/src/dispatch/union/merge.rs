@@ -9,7 +9,7 @@ use api::{
 use bytes::Bytes;
 use serde::de::IgnoredAny;
 
-use crate::failover::merge;
+use crate::failover::answers::merge;
 
 type TagsByService = BTreeMap<String, BTreeSet<String>>;
 

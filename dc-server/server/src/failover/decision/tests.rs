@@ -14,9 +14,8 @@ use wan_federation::{DatacenterHealth, health::Degradation};
 
 use super::*;
 use crate::failover::{
+    facts::{subject::ServiceSubject, view::DatacenterView},
     fixture::{TestFederation, dc, tagged},
-    subject::ServiceSubject,
-    view::DatacenterView,
 };
 
 fn web() -> FailoverSubject {

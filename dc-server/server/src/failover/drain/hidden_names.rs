@@ -1,10 +1,10 @@
-//! Removes the names that a token may not read from a drain, by the rules of [`crate::failover::hidden_names`].
+//! Removes the names that a token may not read from a drain, by the rules of [`crate::failover::reports::readiness::hidden_names`].
 
 use topology::drain::DatacenterDrain;
 
 use crate::{
     context::access::{HIDDEN, engine::RequestAccess, sees_all_services},
-    failover::hidden_names::hide,
+    failover::reports::readiness::hidden_names::hide,
 };
 
 pub(super) fn hide_in_drain(drain: &mut DatacenterDrain, access: &RequestAccess) {

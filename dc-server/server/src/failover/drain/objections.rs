@@ -11,11 +11,11 @@ use api::catalog::Text;
 use topology::{Datacenter, drain::DatacenterDrain, letter_case::is_same_name};
 
 use crate::failover::{
-    readiness::{
+    facts::subject::is_internal_service,
+    reports::readiness::{
         Finding, ReadinessFacts, ReadinessRule, describe_lookups, findings, is_accepted,
         names_finding,
     },
-    usage::is_internal_service,
 };
 
 /// A drain is refused if the load of a service is not measured, and the instances that take over

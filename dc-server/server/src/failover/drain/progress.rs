@@ -23,7 +23,7 @@ use topology::{
 };
 
 use super::{objections::RuleCheck, receivers::Shortage};
-use crate::failover::readiness::{ReadinessRule, parse_finding};
+use crate::failover::reports::readiness::{ReadinessRule, parse_finding};
 
 /// How long lookups take to return after a practice that has passed.
 const PRACTICE_RETURN: Duration = Duration::from_secs(60);

@@ -16,7 +16,7 @@ use foldhash::fast::RandomState;
 use state::catalog::FoldedKey;
 use topology::{Datacenter, drain::DatacenterDrain};
 
-use crate::failover::usage::is_internal_service;
+use crate::failover::facts::subject::is_internal_service;
 
 /// A drain pauses, and a practice fails, if less than this percentage of a service's expected
 /// receiving instances is healthy.
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
     use crate::failover::{
         fixture::{TestFederation, dc},
-        forecast::forecast,
+        reports::forecast::forecast,
     };
 
     /// dc2 is drained, dc1 takes over, and dc3 is large. Returns whether each shortage is a collapse.

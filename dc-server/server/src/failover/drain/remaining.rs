@@ -8,8 +8,8 @@ use wan_federation::{DatacenterHealth, health::Degradation};
 use crate::{
     context::stretched::StretchedDatacenter,
     failover::{
-        readiness::{ReadinessRule, is_accepted, names_finding},
-        usage::is_internal_service,
+        facts::subject::is_internal_service,
+        reports::readiness::{ReadinessRule, is_accepted, names_finding},
     },
 };
 
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
     use crate::failover::{
         fixture::{TestFederation, dc},
-        forecast::{AvailableWeights, forecast, report::report},
+        reports::forecast::{AvailableWeights, forecast, report::report},
     };
 
     #[test]

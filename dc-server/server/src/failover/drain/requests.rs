@@ -22,15 +22,24 @@ use topology::{
 use tracing::warn;
 use wan_federation::health::timeline::TimelineEventKind;
 
-use crate::failover::{
-    drain::{
-        self,
-        objections::{is_overridden, objections},
-        progress,
+use crate::{
+    context::Context,
+    failover::{
+        Failover,
+        drain::{
+            self,
+            objections::{is_overridden, objections},
+            progress,
+        },
+        reports::{
+            explain::ForecastRequests,
+            readiness::{
+                Finding, ReadinessRule, check_subject, hidden_names::hide_in_findings,
+                parse_finding, requests::ReadinessRequests,
+            },
+        },
+        usage::requests::UsageRequests,
     },
-    hidden_names::hide_in_findings,
-    readiness::{Finding, ReadinessRule, check_subject, parse_finding},
-    requests::FailoverRequests,
 };
 
 /// Maximum number of services that a practice stores as the owners of the health checks that it
@@ -38,7 +47,16 @@ use crate::failover::{
 /// service has it.
 const CHECK_OWNERS_MAX: usize = 8;
 
-impl FailoverRequests {
+/// Changes drains and reports their status.
+pub struct DrainRequests {
+    pub(crate) context: Arc<Context>,
+    pub(crate) failover: Arc<Failover>,
+    pub(crate) usage: Arc<UsageRequests>,
+    pub(crate) forecasts: Arc<ForecastRequests>,
+    pub(crate) readiness: Arc<ReadinessRequests>,
+}
+
+impl DrainRequests {
     /// Starts, changes or ends a drain, or changes which findings are accepted. Stores the change, adds it to
     /// the timeline, and waits up to `SPREAD_TIMEOUT` for the other datacenters to store it.
     ///
@@ -51,7 +69,8 @@ impl FailoverRequests {
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
         let federation = self.context.require_federation()?;
-        self.check_datacenters(std::slice::from_ref(dc), &self.context.remote_datacenters())?;
+        self.forecasts
+            .check_datacenters(std::slice::from_ref(dc), &self.context.remote_datacenters())?;
         let mut objections = Vec::new();
         let mut is_refused = false;
         let mut is_dry_run = false;
@@ -81,7 +100,7 @@ impl FailoverRequests {
             let (text, details) = describe(&next, change, &overridden);
             let subject = (dc, TimelineEventKind::Drain);
             self.context.record_action(&self.context.actor(request), subject, text, &details).await;
-            *self.readiness.lock() = None;
+            self.readiness.clear_cache();
             drain::wait_until_spread(federation, &next).await;
         }
         let status = self.statuses(request, vec![next], &access).await.pop();
@@ -105,8 +124,8 @@ impl FailoverRequests {
         if let Some(unknown) = checks.find(|name| view.worst_check(name, None).is_none()) {
             return Err(RpcError::Bad(format!("there is no check {unknown:?}")));
         }
-        let facts = self.federation_facts(request).await?;
-        let gathered = self.gather_readiness(request, dc, facts).await?;
+        let facts = self.readiness.federation_facts(request).await?;
+        let gathered = self.readiness.gather_readiness(request, dc, facts).await?;
         let exists = |name: &String| {
             let mut known = gathered.failover.services.iter();
             known.any(|it| is_same_name(&it.service, name))
@@ -114,8 +133,9 @@ impl FailoverRequests {
         if let Some(unknown) = options.services.iter().find(|name| !exists(name)) {
             return Err(RpcError::Bad(format!("there is no service {unknown:?}")));
         }
-        let mut found =
-            in_place(|| objections(&self.readiness_facts(dc, &gathered), &options.services));
+        let mut found = in_place(|| {
+            objections(&self.readiness.readiness_facts(dc, &gathered), &options.services)
+        });
         let too_early = options.expires.is_some_and(|expires| expires <= options.over);
         let too_early = too_early
             .then(|| "the drain would end before its last step: raise -expires".to_owned());
@@ -131,11 +151,11 @@ impl FailoverRequests {
         &self,
         drain: &DatacenterDrain,
     ) -> Result<(FailoverReport, Vec<Finding>), RpcError> {
-        let request = self.forecast_request(Operation::DrainStatus);
+        let request = self.forecasts.forecast_request(Operation::DrainStatus);
         let request = RpcRequest { consistency: Consistency::Stale, ..request };
-        let facts = self.federation_facts(&request).await?;
-        let gathered = self.gather_readiness(&request, &drain.datacenter, facts).await?;
-        let facts = self.readiness_facts(&drain.datacenter, &gathered);
+        let facts = self.readiness.federation_facts(&request).await?;
+        let gathered = self.readiness.gather_readiness(&request, &drain.datacenter, facts).await?;
+        let facts = self.readiness.readiness_facts(&drain.datacenter, &gathered);
         let mut found = in_place(|| objections(&facts, &drain.services));
         found.retain(|finding| !is_overridden(&drain.overrides, finding));
         Ok((gathered.failover, found))
@@ -149,7 +169,7 @@ impl FailoverRequests {
         dc: Datacenter,
         options: DrainOptions,
     ) -> Result<(), RpcError> {
-        let request = self.forecast_request(Operation::DrainStatus);
+        let request = self.forecasts.forecast_request(Operation::DrainStatus);
         let obstacle = match self.drain_objections(&request, &dc, &options).await {
             Ok(found) => {
                 let first = found.iter().find(|it| !is_overridden(&options.overrides, it));

@@ -20,7 +20,7 @@ use topology::{
     drain::{DatacenterDrain, PracticeOutcome},
 };
 
-use crate::failover::readiness::ReadinessRule;
+use crate::failover::reports::readiness::ReadinessRule;
 
 /// What a valid window looks like.
 pub const WINDOW_FORMAT: &str =

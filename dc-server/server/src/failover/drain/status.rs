@@ -24,8 +24,8 @@ use crate::{
                 health_obstacle, instances_obstacle, is_drained, leaders_in_site, remaining,
                 unconfirmed_by,
             },
+            requests::DrainRequests,
         },
-        requests::FailoverRequests,
         usage::requests::{UsageByDatacenter, traffic_to},
     },
 };
@@ -33,7 +33,7 @@ use crate::{
 /// Maximum number of remaining lookups that a status lists.
 const REMAINING_MAX: usize = 100;
 
-impl FailoverRequests {
+impl DrainRequests {
     pub(crate) async fn drain_status(
         &self,
         request: &RpcRequest,
@@ -51,8 +51,10 @@ impl FailoverRequests {
     /// Asks all datacenters for their forecasts of the loss of `dc`. Reads are stale, because
     /// servers without a leader answer lookups, too.
     async fn stale_loss_report(&self, dc: &Datacenter) -> Result<FailoverReport, RpcError> {
-        let request = self.forecast_request(Operation::DrainStatus);
-        self.loss_report(&RpcRequest { consistency: Consistency::Stale, ..request }, dc).await
+        let request = self.forecasts.forecast_request(Operation::DrainStatus);
+        self.forecasts
+            .loss_report(&RpcRequest { consistency: Consistency::Stale, ..request }, dc)
+            .await
     }
 
     pub(crate) async fn statuses(
@@ -66,7 +68,7 @@ impl FailoverRequests {
             |it: &DatacenterDrain| it.is_active() && it.expires_ms.is_some_and(|end| now_ms >= end);
         let usage = async {
             if drains.iter().any(DatacenterDrain::is_active) {
-                self.remote_usage_by_datacenter(request).await
+                self.usage.remote_usage_by_datacenter(request).await
             } else {
                 UsageByDatacenter::new()
             }

@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use answers::{forecast::FailoverReport, readiness::Readiness};
+use answers::forecast::FailoverReport;
 use api::{catalog::CheckStatus, rpc::RpcError};
 use host::blocking::in_place;
 use parking_lot::Mutex;
@@ -25,11 +25,12 @@ use super::{
     progress::{DrainFacts, next},
     receivers::ReceiverWatch,
     remaining::{health_obstacle, instances_obstacle, is_drained, remaining},
+    requests::DrainRequests,
     schedule::PracticeSchedule,
 };
 use crate::{
-    failover::{outages::MirrorState, requests::FailoverRequests, view::FederationView},
-    metrics::{DrainMetrics, ReadinessMetrics},
+    failover::facts::{outages::MirrorState, view::FederationView},
+    metrics::DrainMetrics,
 };
 
 /// How often drains are checked.
@@ -45,16 +46,8 @@ const FORECAST_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// remaining lookups.
 const STEP_SPREADS: Duration = Duration::from_secs(5);
 
-/// The time between two evaluations of the readiness metric is this interval times the number of datacenters,
-/// which counts as at least three.
-const READINESS_INTERVAL: Duration = Duration::from_secs(10);
-
-/// An evaluation of the readiness metric takes longer with more services, so the leader skips one
-/// evaluation per this many services in the largest catalog. With 5000, it runs every third one.
-const READINESS_SERVICES: usize = 2000;
-
 pub struct DrainCoordinator {
-    pub requests: Arc<FailoverRequests>,
+    pub requests: Arc<DrainRequests>,
     pub federation: Federation,
     /// `None`: practices only start on request.
     pub schedule: Option<PracticeSchedule>,
@@ -85,39 +78,8 @@ struct DrainMemory {
 }
 
 impl DrainCoordinator {
-    /// Updates the metric that tells whether this datacenter can be lost: 1 for yes, 0 for no, and
-    /// -1 for unknown. Only the leader evaluates that; other servers report unknown. Runs until the
-    /// future is dropped.
-    pub async fn watch_readiness(requests: Arc<FailoverRequests>, federation: Federation) {
-        let metrics = ReadinessMetrics::resolve();
-        let mut skipped = 0;
-        loop {
-            // Each datacenter asks all others, so many of them have to ask less often.
-            let count = u32::try_from(federation.datacenters().len()).unwrap_or(u32::MAX);
-            sleep(READINESS_INTERVAL * count.max(3)).await;
-            let is_leader = requests.context.raft.is_leader();
-            let skips = requests.failover.view().largest_catalog_len() / READINESS_SERVICES;
-            if is_leader && skipped < skips {
-                skipped += 1;
-                continue;
-            }
-            skipped = 0;
-            let value = if is_leader {
-                requests.own_readiness().await.unwrap_or(Readiness::Unknown)
-            } else {
-                Readiness::Unknown
-            };
-            let value = match value {
-                Readiness::Yes => 1.0,
-                Readiness::No => 0.0,
-                Readiness::Unknown => -1.0,
-            };
-            metrics.ready.with([federation.me().dc.as_str()]).set(value);
-        }
-    }
-
     /// Runs until the future is dropped. Every server of a federation runs it, but only leaders change
-    /// drains. It does not include `watch_readiness`, which is a separate task.
+    /// drains.
     pub async fn run(self) {
         let memories = Memories::default();
         tokio::join!(self.take_steps(&memories), self.follow_lookups(&memories));

@@ -1,5 +1,5 @@
 //! Tells operators about failed paths and errors: in the log, the timeline and the metrics. The moves that follow
-//! are reported like all others ([`crate::failover::moves`]).
+//! are reported like all others ([`crate::failover::reports::moves`]).
 //!
 //! A *target* is the instances of a service in one datacenter. A *path* has failed if local agents
 //! cannot connect to a remote target.
@@ -13,7 +13,7 @@ use wan_federation::health::timeline::{TimelineEventKind, TimelineNote};
 
 use super::{error_moves::MoveNote, observer_series::STATUS_WINDOW, requests::is_registered};
 use crate::{
-    failover::{Failover, view::FederationView},
+    failover::{Failover, facts::view::FederationView},
     metrics::SignalMetrics,
 };
 

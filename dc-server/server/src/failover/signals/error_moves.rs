@@ -19,7 +19,7 @@ use api::failover_policy::{ErrorResponse, FailoverPolicy};
 use state::caller_limits::{ErrorMove, MoveStage};
 
 use super::evidence::{Doubt, Evidence, Observer, Outlook, SAMPLES_MAX};
-use crate::failover::{
+use crate::failover::decision::{
     ceiling::TargetStatus,
     shares::{EPSILON, divide},
 };

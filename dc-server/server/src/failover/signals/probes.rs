@@ -10,8 +10,8 @@ use topology::{Datacenter, hash::rank};
 use super::routes::PathRoute;
 use crate::{
     failover::{
-        plan::{FailoverTarget, gateway_lookup},
-        view::FederationView,
+        decision::plan::gateway_lookup,
+        facts::{target::FailoverTarget, view::FederationView},
     },
     query,
 };

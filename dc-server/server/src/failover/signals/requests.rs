@@ -45,8 +45,11 @@ use super::{
     route_results::Checker,
 };
 use crate::{
-    context::{decode, forward::GATHER_TIMEOUT},
-    failover::{plan::FailoverTarget, requests::FailoverRequests, view::FederationView},
+    context::{Context, decode, forward::GATHER_TIMEOUT},
+    failover::{
+        Failover,
+        facts::{target::FailoverTarget, view::FederationView},
+    },
 };
 
 /// Maximum number of changed limits in one Raft command.
@@ -56,7 +59,13 @@ const CHANGES_BATCH_LEN: usize = 256;
 /// leader changes one of the same limits at the same time.
 const END_ATTEMPTS: usize = 3;
 
-impl FailoverRequests {
+/// Takes the reports about paths and errors, and answers questions about them.
+pub struct SignalRequests {
+    pub(crate) context: Arc<Context>,
+    pub(crate) failover: Arc<Failover>,
+}
+
+impl SignalRequests {
     pub(crate) async fn answer_signals(
         &self,
         request: &RpcRequest,
@@ -201,7 +210,7 @@ impl FailoverRequests {
             unknown.push(UnreachableDatacenter { datacenter: self.context.home.clone(), reason });
         }
         let mut others = self.context.remote_datacenters();
-        others.retain(|dc| scope == FederationScope::Federation && !self.is_lost(dc));
+        others.retain(|dc| scope == FederationScope::Federation && !self.context.is_lost(dc));
         let request_to = |dc: &Datacenter| RpcRequest {
             dc: Some(dc.clone()),
             consistency: Consistency::Default,

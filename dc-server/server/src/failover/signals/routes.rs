@@ -24,8 +24,11 @@ use topology::{Datacenter, letter_case::is_same_name};
 use super::probes::instances_lookup;
 use crate::{
     failover::{
-        plan::plan_subject, subject::FailoverSubject, usage::is_internal_service,
-        view::FederationView,
+        decision::plan::plan_subject,
+        facts::{
+            subject::{FailoverSubject, is_internal_service},
+            view::FederationView,
+        },
     },
     query,
 };

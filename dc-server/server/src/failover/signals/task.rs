@@ -33,18 +33,18 @@ use super::{
     error_table::TARGETS_MAX,
     evidence::{Evidence, Outlook, TargetObservers},
     observer_series::SILENCE_MAX,
-    requests::is_registered,
+    requests::{SignalRequests, is_registered},
     route_results::PathVerdict,
     routes::{MeshCallers, paths_of},
 };
 use crate::{
     context::decode,
     failover::{
-        candidate::{Candidate, Targets},
-        plan::plan_subject,
-        requests::FailoverRequests,
-        subject::FailoverSubject,
-        view::FederationView,
+        decision::{
+            candidate::{Candidate, Targets},
+            plan::plan_subject,
+        },
+        facts::{subject::FailoverSubject, view::FederationView},
     },
 };
 
@@ -77,7 +77,7 @@ const MOVES_MAX: usize = 10;
 const BATCH_LEN: usize = 256;
 
 pub struct SignalRecorder {
-    requests: Arc<FailoverRequests>,
+    requests: Arc<SignalRequests>,
     /// Decides which of the declared callers of a service may really call it.
     default_intention: DefaultPolicy,
     /// The observers that remote datacenters have for their own instances, each with the time at which they
@@ -104,7 +104,7 @@ struct LeaderMemory {
 type NewLimits = BTreeMap<LimitKey, CallerLimit>;
 
 impl SignalRecorder {
-    pub fn new(requests: Arc<FailoverRequests>, default_intention: DefaultPolicy) -> Self {
+    pub fn new(requests: Arc<SignalRequests>, default_intention: DefaultPolicy) -> Self {
         Self { requests, default_intention, remote: Mutex::default(), wanted: Mutex::default() }
     }
 

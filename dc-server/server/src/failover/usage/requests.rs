@@ -22,17 +22,16 @@ use topology::Datacenter;
 
 use crate::{
     context::{
-        decode,
+        Context, decode,
         forward::{GATHER_TIMEOUT, PEER_TIMEOUT},
     },
     failover::{
-        requests::FailoverRequests,
-        signals::requests::is_registered,
-        survey::local_waits,
+        Failover,
+        facts::{view::FederationView, waits::local_waits},
+        signals::requests::{SignalRequests, is_registered},
         usage::{RemoteUse, UsageReport, remote_uses::USES_MAX},
-        view::FederationView,
     },
-    mesh::traffic::{self, ServiceTraffic},
+    mesh::traffic::{self, ServiceTraffic, TrafficTable},
 };
 
 /// How often ended locks and the lookups of former services are removed.
@@ -44,7 +43,15 @@ type Claim = (Text, Text);
 /// The usage report of each datacenter, or the reason why it has not answered.
 pub(crate) type UsageByDatacenter = BTreeMap<Datacenter, Result<Arc<UsageReport>, String>>;
 
-impl FailoverRequests {
+/// Reports the usage of this server, and collects the reports of other servers.
+pub struct UsageRequests {
+    pub(crate) context: Arc<Context>,
+    pub(crate) failover: Arc<Failover>,
+    pub(crate) signals: Arc<SignalRequests>,
+    pub(crate) traffic: Arc<TrafficTable>,
+}
+
+impl UsageRequests {
     /// Returns the usage report of each datacenter, including the local one. The reports have no
     /// `lookups`.
     pub(crate) async fn remote_usage_by_datacenter(
@@ -107,9 +114,9 @@ impl FailoverRequests {
             // Reports may name any service. They must not make this report too long to be sent.
             let view = self.failover.view();
             usage.traffic.retain(view.home(), |service, dc| takes_connections(&view, service, dc));
-            usage.errors = self.suspect_observers();
-            usage.dropped_errors = self.dropped_errors();
-            usage.paths = Some(self.path_coverage());
+            usage.errors = self.signals.suspect_observers();
+            usage.dropped_errors = self.signals.dropped_errors();
+            usage.paths = Some(self.signals.path_coverage());
             usage.waiting =
                 local_waits(&state, &self.context.home).map(|(_, it)| it.clone()).collect();
         }

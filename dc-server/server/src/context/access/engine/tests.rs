@@ -13,7 +13,7 @@ use tokio::time::{Instant, advance};
 
 use super::*;
 use crate::{
-    failover::forecast::{DatacenterForecast, ServiceForecast},
+    failover::reports::forecast::{DatacenterForecast, ServiceForecast},
     swept_map::UNSWEPT_BYTES,
 };
 

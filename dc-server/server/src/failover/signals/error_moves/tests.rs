@@ -9,8 +9,8 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::*;
 use crate::failover::{
+    decision::shares::tests::{sized, target},
     fixture::dc,
-    shares::tests::{sized, target},
     signals::{error_table::ErrorTable, evidence::Reporter, observer_series::SILENCE_MAX},
 };
 

@@ -1,0 +1,230 @@
+//! Determines the targets of a lookup: the requested instances and their substitutes. Pure
+//! functions.
+//!
+//! A service-resolver can redirect a lookup, select a subset and define failover targets. Without
+//! failover settings in the resolver, the server's default policy applies, but adds no substitutes if the
+//! requested target is in a remote datacenter. The service `consul` never fails over.
+
+use std::time::Duration;
+
+use api::{
+    catalog::{
+        CONSUL_SERVICE, CatalogLookup, CheckStatus, MESH_GATEWAY, NODE_MAINTENANCE, Selection,
+        TargetSelection, Text,
+    },
+    config_entry::{ConfigEntries, ServiceResolver, ServiceTarget},
+    failover_policy::{DatacenterPreference, FailoverPolicy},
+    gateway_mode::GatewayMode,
+    prepared_query::QuerySpec,
+    rpc::RpcError,
+};
+use state::{
+    catalog::{Catalog, CatalogPart, kind_group},
+    config_entries::ConfigEntryTable,
+};
+use topology::Datacenter;
+
+use super::comparison::Comparison;
+use crate::{
+    failover::facts::{
+        subject::{FailoverSubject, ServiceSubject},
+        target::FailoverTarget,
+        view::FederationView,
+    },
+    query::service_parts,
+};
+
+/// The targets of a lookup and the policy to choose among them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailoverPlan {
+    pub policy: FailoverPolicy,
+    /// The requested target first, then its substitutes in order of preference.
+    pub targets: Vec<FailoverTarget>,
+    /// How many substitutes come before the requested target in the policy's own list, which the callers of other
+    /// datacenters follow; `None` if the list lacks the requested target.
+    pub listed_after: Option<usize>,
+    /// The mesh gateways that the caller needs for targets in other datacenters.
+    pub gateway: GatewayMode,
+}
+
+/// Returns the plan of a lookup, with its prepared query if it executes one; `None` if that query does not
+/// exist. Fails if the lookup names an undefined subset, or the query's template cannot be rendered.
+pub fn plan_subject(
+    view: &FederationView,
+    subject: &FailoverSubject,
+) -> Result<Option<(FailoverPlan, Option<QuerySpec>)>, RpcError> {
+    let nearest =
+        |limit| view.datacenters()[1..].iter().take(limit).map(|dc| dc.name.clone()).collect();
+    match subject {
+        FailoverSubject::Service(ServiceSubject { name, connect, target, .. }) => {
+            let entries = view.rules().config_entries();
+            let TargetSelection { subset, dc, gateway, .. } = target.clone();
+            let start = ServiceTarget { service: name.clone(), subset, dc };
+            check_subset(entries, &start)?;
+            let mut plan = plan(entries, view.default_policy(), view.home(), start, nearest);
+            plan.targets.iter_mut().for_each(|target| target.selection.connect = *connect);
+            Ok(Some((FailoverPlan { gateway, ..plan }, None)))
+        }
+        FailoverSubject::Query { name, segment, connect, gateway } => {
+            let Some(entry) = view.rules().queries().find(name) else { return Ok(None) };
+            let mut query = entry.definition.render(name, segment)?.spec();
+            query.selection.connect |= connect;
+            let plan = plan_query(&query, view.home(), nearest);
+            Ok(Some((FailoverPlan { gateway: *gateway, ..plan }, Some(query))))
+        }
+    }
+}
+
+/// Rejects a subset that is not defined, rather than answering with all instances.
+fn check_subset(entries: &impl ConfigEntries, target: &ServiceTarget) -> Result<(), RpcError> {
+    let ServiceTarget { service, subset: Some(subset), .. } = target else { return Ok(()) };
+    if entries.resolver(service).is_some_and(|resolver| resolver.subsets.contains_key(subset)) {
+        return Ok(());
+    }
+    Err(RpcError::Bad(format!("service {service:?} does not have a subset named {subset:?}")))
+}
+
+/// Returns the lookup that counts working mesh gateways as healthy. `is_of_callers` is set for the gateways
+/// of the callers' own datacenter: callers have no alternative to these, so they also count on nodes in
+/// maintenance mode.
+pub fn gateway_lookup(is_of_callers: bool) -> CatalogLookup {
+    let mut lookup = FailoverTarget::local(MESH_GATEWAY.into()).count_lookup(None);
+    lookup.selection.by_kind = true;
+    lookup.selection.worst_status = Some(CheckStatus::Warning);
+    lookup.selection.ignored_checks.extend(is_of_callers.then(|| NODE_MAINTENANCE.into()));
+    lookup
+}
+
+impl FailoverPlan {
+    fn new(
+        policy: FailoverPolicy,
+        requested: FailoverTarget,
+        listed: impl IntoIterator<Item = FailoverTarget>,
+    ) -> Self {
+        let mut targets = vec![requested];
+        let mut listed_after = None;
+        for target in listed {
+            match targets.iter().position(|known| *known == target) {
+                None => targets.push(target),
+                Some(0) => listed_after = listed_after.or(Some(targets.len() - 1)),
+                Some(_) => {}
+            }
+        }
+        Self { policy, targets, listed_after, gateway: GatewayMode::None }
+    }
+
+    pub(crate) fn comparison(&self) -> Comparison<'_> {
+        Comparison { policy: &self.policy, listed_after: self.listed_after }
+    }
+
+    /// Returns the parts of the catalogs that a decision reads for the first `targets` targets of the plan:
+    /// their instances, and any mesh gateways on the route to them.
+    pub fn catalog_parts(
+        &self,
+        view: &FederationView,
+        targets: usize,
+    ) -> Vec<(Datacenter, CatalogPart)> {
+        let home = view.home();
+        let unknown = Catalog::default();
+        let mut parts = Vec::new();
+        let gateways = || CatalogPart::Health(kind_group(MESH_GATEWAY));
+        for FailoverTarget { dc, service, selection, .. } in self.targets.iter().take(targets) {
+            let place = dc.as_ref().unwrap_or(home);
+            let catalog = view.state(place).map_or(&unknown, |state| state.catalog());
+            let own = service_parts(catalog, service, selection, CatalogPart::Health);
+            parts.extend(own.into_iter().map(|part| (place.clone(), part)));
+            if let Some(dc) = dc.as_ref().filter(|_| self.gateway != GatewayMode::None) {
+                parts.extend([(dc.clone(), gateways()), (home.clone(), gateways())]);
+            }
+        }
+        parts
+    }
+}
+
+/// Plans a lookup of a service for callers in `home`. `start` is what the lookup asks for, before redirects.
+/// `nearest` returns up to the given number of other datacenters, the nearest first.
+pub fn plan(
+    entries: &ConfigEntryTable,
+    default: Option<&FailoverPolicy>,
+    home: &Datacenter,
+    start: ServiceTarget,
+    nearest: impl FnOnce(usize) -> Vec<Datacenter>,
+) -> FailoverPlan {
+    let (requested, resolver) = start.resolve(entries);
+    let local = target(home, &requested, resolver);
+    // The service `consul` never fails over: the servers of other datacenters have other keys, locks and
+    // sessions.
+    if requested.service.eq_ignore_ascii_case(CONSUL_SERVICE) {
+        return FailoverPlan::new(FailoverPolicy::default(), local, []);
+    }
+    let failover = resolver.and_then(|it| it.failover(requested.subset.as_deref()));
+    if let Some(failover) = failover {
+        let others = failover.targets.iter().map(|other| {
+            let (step, resolver) = requested.follow(other).resolve(entries);
+            target(home, &step, resolver)
+        });
+        let mut policy = failover.policy.clone();
+        // `NormalSize` in the failover section `*` only applies to the default subset.
+        let shares_section = |resolver: &ServiceResolver| {
+            let other =
+                requested.subset.as_ref().filter(|it| resolver.default_subset.as_ref() != Some(it));
+            other.is_some_and(|subset| !resolver.has_own_failover(subset))
+        };
+        if resolver.is_some_and(shares_section) {
+            policy.normal_sizes.clear();
+        }
+        return FailoverPlan::new(policy, local, others);
+    }
+    let policy = default.cloned().unwrap_or_default();
+    let dcs = match (default.map(|it| &it.to), &local.dc) {
+        // There is no default policy, or a resolver redirects to a remote datacenter on purpose, which the
+        // default policy must not override.
+        (None, _) | (_, Some(_)) => Vec::new(),
+        (Some(DatacenterPreference::These(dcs)), None) => dcs.clone(),
+        // It is not known which datacenter is nearest to the others, so it may be this one.
+        (Some(DatacenterPreference::Nearest(limit)), None) => {
+            [home.clone()].into_iter().chain(nearest(*limit)).collect()
+        }
+    };
+    let in_datacenter =
+        |dc| FailoverTarget { dc: Some(dc).filter(|dc| dc != home), ..local.clone() };
+    FailoverPlan::new(policy, local.clone(), dcs.into_iter().map(in_datacenter))
+}
+
+/// Plans the run of a prepared query: `home` first, then the nearest datacenters, then the datacenters that the query
+/// lists. Resolvers and the server's default policy do not apply. `nearest` is as in `plan`.
+pub fn plan_query(
+    query: &QuerySpec,
+    home: &Datacenter,
+    nearest: impl FnOnce(usize) -> Vec<Datacenter>,
+) -> FailoverPlan {
+    let QuerySpec { service, selection, datacenters, .. } = query.clone();
+    let local = FailoverTarget { dc: None, service, selection, only_passing: false };
+    let others = nearest(query.nearest).into_iter().chain(datacenters);
+    let others = others.filter(|dc| dc != home);
+    let others =
+        others.map(|dc| FailoverTarget { dc: Some(dc), ..local.clone() }).collect::<Vec<_>>();
+    // As in Consul, the local datacenter answers again as soon as it has any instance.
+    let policy = FailoverPolicy { hold_down: Duration::ZERO, ..FailoverPolicy::default() };
+    FailoverPlan::new(policy, local, others)
+}
+
+fn target(
+    home: &Datacenter,
+    step: &ServiceTarget,
+    resolver: Option<&ServiceResolver>,
+) -> FailoverTarget {
+    let subset = step.subset.as_ref().and_then(|name| resolver?.subsets.get(name));
+    FailoverTarget {
+        dc: step.dc.clone().filter(|dc| dc != home),
+        service: step.service.clone(),
+        selection: Selection {
+            filter: subset.map_or_else(Text::default, |subset| subset.filter_text.clone()),
+            ..Selection::default()
+        },
+        only_passing: subset.is_some_and(|subset| subset.only_passing),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,197 @@
+//! The normal size of a target: its healthy instances and the missing ones, as a sum of weights. It stands for the demand
+//! of the target's callers. Pure functions.
+//!
+//! | an instance | counts as missing |
+//! | --- | --- |
+//! | has never passed | no |
+//! | has passed, and fails | until it passes again, or a new instance replaces it |
+//! | has failed, and was deregistered | the same, for at most [`LOST_TIME`] |
+//! | was deregistered while passing | only under proportional policies, for `scale_in_delay`. The last one counts as failed |
+//! | has a lower weight than before | no |
+//!
+//! The new instance may also come first, as in a blue-green deployment.
+//!
+//! Every server computes the present size from the stored one and the catalog ([`follow`]), so a failure moves lookups
+//! at once. The leader lets entries expire ([`SizeTimers`]), and stores the result.
+
+use std::{collections::VecDeque, time::Duration};
+
+use api::failover_policy::{FailoverPolicy, InstanceCount};
+use state::sizes::{Amount, TargetSize};
+
+/// How long a failed instance counts after its deregistration, and the longest that an added instance may replace one
+/// that fails. This is longer than most deployments pause, and than a scheduler needs to replace instances.
+pub(crate) const LOST_TIME: Duration = Duration::from_secs(10 * 60);
+
+/// How long an added instance may replace one that is deregistered while passing.
+const ADDED_TIME: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Instances that follow a size which has lasted less than this belong to the same deployment, and replace nothing.
+const STEADY_MIN: Duration = Duration::from_secs(5);
+
+/// When the entries of a size expire. Only the leader has these timers, and a new leader begins them again.
+#[derive(Debug, Default)]
+pub(crate) struct SizeTimers {
+    lost: Deadlines,
+    left: Deadlines,
+    added: Deadlines,
+    just_added: Deadlines,
+    /// Since when the target has had its size, without the instances that were just added; `None` if that is long ago.
+    steady_since: Option<Duration>,
+    /// When the target has last grown, unless that size has settled.
+    grown_at: Option<Duration>,
+}
+
+/// Numbers of instances with the time at which they expire, the oldest first.
+#[derive(Debug, Default)]
+struct Deadlines(VecDeque<(u64, Duration)>);
+
+/// Returns the size of a target that has not been observed before. At most `failed` of its unhealthy instances are known
+/// to have passed.
+pub(crate) fn first(count: InstanceCount, failed: u64) -> TargetSize {
+    let (healthy, unhealthy) = amounts(count);
+    let failed = failed.min(unhealthy.instances);
+    TargetSize { healthy, unhealthy, newest: count.newest, failed, ..TargetSize::default() }
+}
+
+/// Returns the updated size of a target. `count` has all current instances, and `new` only the instances that were
+/// registered after `before` was observed.
+///
+/// The numbers tell what has happened to the earlier instances. If four fewer are healthy and one fewer is registered,
+/// one has left while passing, and three have failed.
+pub(crate) fn follow(before: TargetSize, count: InstanceCount, new: InstanceCount) -> TargetSize {
+    let (healthy, unhealthy) = amounts(count);
+    let (new_healthy, new_unhealthy) = amounts(new);
+    let still_healthy = healthy.minus(new_healthy);
+    let still_registered = still_healthy.plus(unhealthy.minus(new_unhealthy));
+    let removed = before.healthy.plus(before.unhealthy).minus(still_registered).instances;
+    let no_longer_healthy = before.healthy.minus(still_healthy);
+    let leaving = no_longer_healthy.part(removed);
+    let failing = no_longer_healthy.instances - leaving.instances;
+    let failed_and_removed = before.unhealthy.part(before.failed.min(removed - leaving.instances));
+
+    // Instances that were added lately replace older ones that go. If that does not only undo a growth, the size is as
+    // short as before they came.
+    let replaced = before.just_added.min(failing);
+    let gone = leaving.plus(no_longer_healthy.part(replaced));
+    let mut size = TargetSize {
+        healthy,
+        unhealthy,
+        newest: count.newest,
+        failed: before.failed - failed_and_removed.instances + failing - replaced,
+        lost: before.lost.plus(failed_and_removed),
+        left: before.left.plus(gone.part(gone.instances.saturating_sub(before.added))),
+        added: before.added.saturating_sub(gone.instances),
+        just_added: before.just_added.saturating_sub(gone.instances),
+    };
+
+    // Instances that begin to pass replace missing ones. The rest is growth.
+    let gained = new_healthy.instances + still_healthy.minus(before.healthy).instances;
+    let after_failed = gained.saturating_sub(size.failed);
+    let after_lost = after_failed.saturating_sub(size.lost.instances);
+    let growth = after_lost.saturating_sub(size.left.instances);
+    size.failed = size.failed.saturating_sub(gained).min(unhealthy.instances);
+    size.lost = size.lost.minus(size.lost.part(after_failed));
+    size.left = size.left.minus(size.left.part(after_lost));
+    if !before.healthy.is_empty() {
+        size.added = (size.added + growth).min(healthy.instances);
+        size.just_added = (size.just_added + after_lost).min(healthy.instances);
+    }
+
+    if healthy.is_empty() && !before.healthy.is_empty() && !has_failed(size) {
+        size.lost = before.healthy.part(1);
+        size.left = size.left.minus(size.left.part(1));
+    }
+    debug_assert!(size.failed <= size.unhealthy.instances, "only unhealthy instances have failed");
+    size
+}
+
+/// Returns the normal size as a number of instances and the sum of their weights.
+pub(crate) fn normal(size: TargetSize, policy: &FailoverPolicy) -> Amount {
+    let left = if policy.mode.is_proportional() { size.left } else { Amount::default() };
+    size.healthy.plus(size.unhealthy.part(size.failed)).plus(size.lost).plus(left)
+}
+
+/// Returns whether an instance is missing because it has failed.
+pub(crate) fn has_failed(size: TargetSize) -> bool {
+    size.failed > 0 || !size.lost.is_empty()
+}
+
+/// Returns the size without the instances that are no longer registered.
+pub(crate) fn registered(size: TargetSize) -> TargetSize {
+    TargetSize { lost: Amount::default(), left: Amount::default(), ..size }
+}
+
+/// Returns the healthy and the unhealthy instances.
+fn amounts(count: InstanceCount) -> (Amount, Amount) {
+    let healthy = Amount { instances: count.healthy as u64, weight: count.healthy_weight };
+    let all = Amount { instances: count.total as u64, weight: count.total_weight };
+    (healthy, all.minus(healthy))
+}
+
+impl SizeTimers {
+    /// Returns the size without the entries that have expired at `now`. `stored` is the size at the previous call, or in the
+    /// record. Call it when the size changes, and at [`Self::next_check`].
+    pub(crate) fn expire(
+        &mut self,
+        stored: Option<TargetSize>,
+        mut size: TargetSize,
+        policy: &FailoverPolicy,
+        now: Duration,
+    ) -> TargetSize {
+        if stored.is_none_or(|stored| stored.healthy.is_empty()) && !size.healthy.is_empty() {
+            self.steady_since = Some(now);
+        }
+        let has_grown = stored.is_some_and(|stored| size.added > stored.added);
+        let steady_for = self.steady_since.map_or(LOST_TIME, |since| LOST_TIME.min(now - since));
+
+        // A larger size counts against failures when it has lasted as long as the one before it.
+        let added_time = if steady_for < STEADY_MIN { Duration::ZERO } else { ADDED_TIME };
+        let just_added = size.just_added;
+        size.added = self.added.remaining(size.added, added_time, now);
+        size.just_added = self.just_added.remaining(just_added, steady_for, now);
+        if size.just_added < just_added {
+            self.steady_since = self.steady_since.max(self.grown_at.take());
+        }
+        if has_grown {
+            self.grown_at = Some(now);
+        }
+        self.steady_since = self.steady_since.filter(|since| now < *since + LOST_TIME);
+
+        // However long an outage lasts, the first instance that starts does not get the lookups of all.
+        if size.healthy.is_empty() {
+            self.lost = Deadlines::default();
+        } else {
+            size.lost = size.lost.part(self.lost.remaining(size.lost.instances, LOST_TIME, now));
+        }
+        let left_time =
+            if policy.mode.is_proportional() { policy.scale_in_delay } else { Duration::ZERO };
+        size.left = size.left.part(self.left.remaining(size.left.instances, left_time, now));
+        size
+    }
+
+    /// Returns when the next entry expires; `None` if these timers can be dropped.
+    pub(crate) fn next_check(&self) -> Option<Duration> {
+        let all = [&self.lost, &self.left, &self.added, &self.just_added];
+        let deadlines = all.into_iter().flat_map(|it| &it.0).map(|(_, deadline)| *deadline);
+        deadlines.chain(self.steady_since.map(|since| since + LOST_TIME)).min()
+    }
+}
+
+impl Deadlines {
+    /// Returns how many of the `instances` have not expired. Those that are new since the last call get `lifetime`. If
+    /// there are fewer than before, the newest ones are gone, so that a size that keeps changing settles too.
+    fn remaining(&mut self, instances: u64, lifetime: Duration, now: Duration) -> u64 {
+        let mut unknown = instances;
+        for (known, _) in &mut self.0 {
+            *known = unknown.min(*known);
+            unknown -= *known;
+        }
+        self.0.extend((unknown > 0).then(|| (unknown, now.saturating_add(lifetime))));
+        self.0.retain(|(known, deadline)| *known > 0 && *deadline > now);
+        self.0.iter().map(|(known, _)| known).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests;

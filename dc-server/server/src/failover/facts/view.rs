@@ -1,0 +1,385 @@
+//! Everything that a decision depends on, at one moment: the instances and the health of all
+//! datacenters, the policies, the drains and the recorded failovers.
+//!
+//! A view is a value. A forecast changes a copy of it, and asks for the same decision.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use api::{
+    catalog::{
+        CONSUL_SERVICE, CatalogLookup, CheckStatus, LookupSubject, Selection, Text, Trust, fold,
+    },
+    config_entry::{SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER},
+    failover_policy::{FailoverPolicy, InstanceCount},
+    rpc::RpcError,
+};
+use state::{
+    caller_limits::{CallerLimit, CallerLimitTable},
+    catalog::FoldedKey,
+    failovers::{FailoverTable, ServiceFailover},
+    sizes::{ServiceSizes, TargetSize},
+    view::CurrentState,
+};
+use topology::{Datacenter, drain::DatacenterDrain};
+use wan_federation::DatacenterHealth;
+
+use super::{
+    counts::InstanceCounts,
+    outages::{MirrorState, Outages},
+    size,
+    subject::is_internal_service,
+    target::FailoverTarget,
+};
+use crate::query;
+
+#[derive(Debug, Clone)]
+pub struct FederationView {
+    /// All known datacenters: the callers' datacenter first, then the others by their distance from
+    /// this server. Never empty.
+    datacenters: Vec<DatacenterView>,
+    /// The local state of this server, from which resolvers, prepared queries and drains are read.
+    rules: Arc<CurrentState>,
+    /// The policy for services without failover settings of their own; `None` if they do not fail over.
+    default: Option<Arc<FailoverPolicy>>,
+    /// The failovers that the leader of the callers' datacenter has stored. Empty for the callers of a remote
+    /// datacenter.
+    failovers: FailoverTable,
+    observations: Arc<Observations>,
+    /// Datacenters that count as completely drained, whatever their records say.
+    assumed_drained: Vec<Datacenter>,
+    /// Whether unconfirmed instances count as healthy.
+    is_last_resort: bool,
+}
+
+/// What a server knows beside its state and its mirrors.
+#[derive(Debug, Clone, Default)]
+pub struct Observations {
+    pub counts: InstanceCounts,
+    /// The drains that other datacenters report. Decisions follow them before they are stored, because
+    /// servers without a leader or with full disks cannot store them.
+    pub drains: Arc<BTreeMap<Datacenter, DatacenterDrain>>,
+    /// The stored limits for failed paths and errors. Decisions read this copy instead of the state, so that
+    /// cached lookups and forecasts see a change at the same time.
+    pub limits: CallerLimitTable,
+    pub outages: Outages,
+}
+
+#[derive(Debug, Clone)]
+pub struct DatacenterView {
+    pub name: Datacenter,
+    pub health: DatacenterHealth,
+    /// The local state, or the mirror (this server's copy of the catalog) of a remote datacenter;
+    /// `None` if there is no mirror yet.
+    pub state: Option<Arc<CurrentState>>,
+    pub mirror: MirrorState,
+}
+
+impl FederationView {
+    /// Returns the view for callers in the datacenter `home`. `others` are sorted by distance.
+    pub fn new(
+        home: Datacenter,
+        state: Arc<CurrentState>,
+        default: Option<Arc<FailoverPolicy>>,
+        others: impl IntoIterator<Item = DatacenterView>,
+    ) -> Self {
+        let health = DatacenterHealth::Healthy;
+        let home = DatacenterView {
+            name: home,
+            health,
+            state: Some(state.clone()),
+            mirror: MirrorState::Current,
+        };
+        Self {
+            datacenters: [home].into_iter().chain(others).collect(),
+            failovers: state.failovers().clone(),
+            rules: state,
+            default,
+            observations: Arc::default(),
+            assumed_drained: Vec::new(),
+            is_last_resort: false,
+        }
+    }
+
+    pub fn with_observations(mut self, observations: Arc<Observations>) -> Self {
+        for dc in &mut self.datacenters {
+            dc.mirror = observations.outages.mirror(&dc.name).unwrap_or(dc.mirror);
+        }
+        Self { observations, ..self }
+    }
+
+    /// Returns the view for callers in a remote datacenter that use this server as a fallback server; `None`
+    /// if there is no mirror of that datacenter. It counts as healthy, even if it is marked as lost. The view
+    /// has no stored failovers or limits, because this server does not know what the remote datacenter has stored.
+    pub fn for_callers_in(mut self, dc: &Datacenter) -> Option<Self> {
+        let at = self.datacenters.iter().position(|it| it.name == *dc && it.state.is_some())?;
+        self.datacenters[..=at].rotate_right(1);
+        // The datacenter may be marked as lost, but its agent has just sent a request, so its instances may
+        // still run.
+        self.datacenters[0].health = DatacenterHealth::Healthy;
+        self.datacenters[0].mirror = MirrorState::Current;
+        let observations = Observations {
+            limits: CallerLimitTable::default(),
+            ..Observations::clone(&self.observations)
+        };
+        Some(Self {
+            failovers: FailoverTable::default(),
+            observations: Arc::new(observations),
+            ..self
+        })
+    }
+
+    /// Returns the view after the loss of datacenters.
+    pub fn assume_lost(&self, lost: &[Datacenter]) -> Self {
+        let mut view = self.clone();
+        for dc in view.datacenters.iter_mut().filter(|dc| lost.contains(&dc.name)) {
+            dc.health = DatacenterHealth::Lost;
+        }
+        view
+    }
+
+    /// Returns the view in which these datacenters are completely drained. They replace the datacenters of an
+    /// earlier call; real drains still apply.
+    pub fn assume_drained(&self, drained: &[Datacenter]) -> Self {
+        Self { assumed_drained: drained.to_vec(), ..self.clone() }
+    }
+
+    /// Returns the view in which the last known state of each datacenter is true, unless it is older than `max_stale`.
+    pub fn assume_confirmed(&self) -> Self {
+        let mut view = Self { is_last_resort: true, ..self.clone() };
+        for dc in view.datacenters.iter_mut().filter(|dc| dc.mirror != MirrorState::Expired) {
+            dc.health = DatacenterHealth::Healthy;
+            dc.mirror = MirrorState::Current;
+        }
+        view
+    }
+
+    /// Returns which unconfirmed instances in `dc` count as healthy for the callers of this view.
+    pub fn trust(&self, dc: &Datacenter) -> Trust {
+        if self.is_last_resort {
+            Trust::LastResort
+        } else if dc == self.home() {
+            Trust::Local
+        } else {
+            Trust::Remote
+        }
+    }
+
+    /// Returns each of the given datacenters for which this server has no mirror.
+    pub fn without_mirror(&self, datacenters: &[Datacenter]) -> Vec<Datacenter> {
+        datacenters.iter().filter(|dc| self.state(dc).is_none()).cloned().collect()
+    }
+
+    pub fn mirror_state(&self, dc: &Datacenter) -> MirrorState {
+        self.datacenter(dc).map_or(MirrorState::Expired, |dc| dc.mirror)
+    }
+
+    /// Returns until when the latest outage of a datacenter counts as a pause; `None` if that time is over.
+    pub fn pause_end(&self, dc: &Datacenter, now: Duration) -> Option<Duration> {
+        self.observations.outages.pause_end(dc, self.health(dc), now)
+    }
+
+    /// Returns the datacenter of the callers.
+    pub fn home(&self) -> &Datacenter {
+        &self.datacenters[0].name
+    }
+
+    pub fn datacenters(&self) -> &[DatacenterView] {
+        &self.datacenters
+    }
+
+    pub fn datacenter(&self, name: &Datacenter) -> Option<&DatacenterView> {
+        self.datacenters.iter().find(|dc| dc.name == *name)
+    }
+
+    /// Returns `Left` for a datacenter that is not known.
+    pub fn health(&self, name: &Datacenter) -> DatacenterHealth {
+        self.datacenter(name).map_or(DatacenterHealth::Left, |dc| dc.health)
+    }
+
+    pub fn state(&self, dc: &Datacenter) -> Option<&CurrentState> {
+        self.datacenter(dc)?.state.as_deref()
+    }
+
+    /// Returns whether a service has an instance in any datacenter, as far as this server knows.
+    pub(crate) fn is_registered(&self, service: &Text) -> bool {
+        let mut states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
+        states.any(|state| state.catalog().instances(service).next().is_some())
+    }
+
+    pub fn rules(&self) -> &CurrentState {
+        &self.rules
+    }
+
+    pub fn counts(&self) -> &InstanceCounts {
+        &self.observations.counts
+    }
+
+    /// Returns what this server's leader has stored about the sizes of a service's targets.
+    pub fn sizes(&self, service: &Text) -> Option<&ServiceSizes> {
+        self.rules.sizes().get(&fold(service))
+    }
+
+    /// Returns how many of a service's unhealthy instances in `dc` have passed before, and are not replaced: by the stored
+    /// size, or else by what this server has seen.
+    pub fn failed_instances(&self, dc: &Datacenter, service: &FoldedKey) -> Result<u64, RpcError> {
+        let whole = FailoverTarget::local(service.clone());
+        let stored = self.sizes(service).and_then(|sizes| sizes.get(&whole.name(dc)));
+        let seen = || self.counts().get(dc, service).map(|it| size::first(it.count, it.failed));
+        let Some(before) = stored.or_else(seen) else { return Ok(0) };
+        let lookup = whole.count_lookup(None);
+        Ok(self.follow(before, dc, &lookup, self.count(dc, &lookup)?)?.failed)
+    }
+
+    /// Returns the present size of the instances in `dc` that match a lookup. `count` is their present count.
+    pub fn follow(
+        &self,
+        before: TargetSize,
+        dc: &Datacenter,
+        lookup: &CatalogLookup,
+        count: InstanceCount,
+    ) -> Result<TargetSize, RpcError> {
+        // Without a mirror, nothing is known to have changed.
+        let Some(state) = self.state(dc) else { return Ok(before) };
+        let new = if count.newest > before.newest {
+            query::count_since(state, dc, lookup, self.trust(dc), before.newest + 1)?
+        } else {
+            InstanceCount::default()
+        };
+        Ok(size::follow(before, count, new))
+    }
+
+    /// Returns the latest drain of a datacenter, whether it is stored here or only reported by
+    /// another datacenter. The drain may have ended.
+    fn drain(&self, dc: &Datacenter) -> Option<&DatacenterDrain> {
+        let stored = self.rules.drains().get(dc);
+        let reported = self.observations.drains.get(dc);
+        reported.filter(|it| stored.is_none_or(|stored| it.supersedes(stored))).or(stored)
+    }
+
+    pub fn default_policy(&self) -> Option<&FailoverPolicy> {
+        self.default.as_deref()
+    }
+
+    pub fn failover(&self, service: &Text) -> Option<&ServiceFailover> {
+        self.failovers.get(&fold(service))
+    }
+
+    /// Returns the limits that failed path checks and errors put on the instances of a service in a
+    /// datacenter; `None` if there are none.
+    pub fn caller_limit(&self, dc: &Datacenter, service: &Text) -> Option<&CallerLimit> {
+        self.observations.limits.get(&(fold(service), dc.clone()))
+    }
+
+    /// Returns the number of services in a datacenter, without gateways and Causeway's own
+    /// services; 0 without a mirror. A proxy counts as the service that it represents.
+    pub fn service_count(&self, dc: &Datacenter) -> usize {
+        let names = self.state(dc).into_iter().flat_map(application_names);
+        BTreeSet::from_iter(names.filter(|name| !is_internal_service(name)).map(|name| fold(&name)))
+            .len()
+    }
+
+    /// Returns the number of service names in the largest catalog, as an estimate of the cost of a forecast.
+    pub fn largest_catalog_len(&self) -> usize {
+        let states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
+        states.map(|state| state.catalog().names().len()).max().unwrap_or(0)
+    }
+
+    /// Counts the instances in `dc` that match a lookup; all counts are 0 if there is no mirror of
+    /// `dc`. Fails for invalid filters.
+    pub fn count(
+        &self,
+        dc: &Datacenter,
+        lookup: &CatalogLookup,
+    ) -> Result<InstanceCount, RpcError> {
+        let Some(state) = self.state(dc) else { return Ok(InstanceCount::default()) };
+        // Visiting the instances would be most of the cost of a decision.
+        if let LookupSubject::Health { service, .. } = &lookup.subject
+            && lookup.selection == Selection::default()
+            && let Some(count) = self.counts().current(dc, state, &fold(service))
+            && count.unconfirmed == 0
+        {
+            return Ok(count);
+        }
+        query::count(state, dc, lookup, self.trust(dc))
+    }
+
+    /// Returns the percentage of a service's lookups that a drain moves away from `dc`, for the
+    /// callers of this view. The service `consul` is never drained, because the servers of other
+    /// datacenters have other keys, locks and sessions.
+    pub fn drained_percent(&self, dc: &Datacenter, service: &str) -> u8 {
+        if service.eq_ignore_ascii_case(CONSUL_SERVICE) {
+            return 0;
+        }
+        if self.assumed_drained.contains(dc) {
+            return 100;
+        }
+        let drain = self.drain(dc).filter(|drain| drain.is_active());
+        drain.map_or(0, |drain| drain.share_for(service, dc == self.home()))
+    }
+
+    /// Returns the worst status of the health checks with this name or ID in all datacenters; `None` if there
+    /// is no such check. If `owners` is set, only the checks of the listed services count. Their names must be in
+    /// lower case, and an empty name selects node checks.
+    pub fn worst_check(&self, name: &str, owners: Option<&[String]>) -> Option<CheckStatus> {
+        let counts = |(owner, _): &(String, _)| owners.is_none_or(|owners| owners.contains(owner));
+        self.checks_named(name).filter(counts).map(|(_, status)| status).max()
+    }
+
+    /// Returns the status of each check with this name or ID, beside the name of its service in lower case.
+    /// That name is empty for a node check.
+    pub fn checks_named(&self, name: &str) -> impl Iterator<Item = (String, CheckStatus)> {
+        let states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
+        states.flat_map(|it| it.catalog().hosts()).flat_map(move |host| {
+            let named = host
+                .checks()
+                .filter(move |check| *check.value.name == *name || *check.value.id == *name);
+            named.map(|check| {
+                let service =
+                    host.instance(&check.value.service_id).map(|it| &it.service().value.name);
+                (service.map(|name| name.to_lowercase()).unwrap_or_default(), check.value.status)
+            })
+        })
+    }
+
+    /// Returns the version of the catalog of a datacenter; 0 if it is unknown.
+    pub fn catalog_version(&self, dc: &Datacenter) -> u64 {
+        self.state(dc).map_or(0, |state| state.catalog().version())
+    }
+
+    /// Returns the names of the services that are in any catalog or have a resolver, router or
+    /// splitter. A proxy counts as its service, and registered gateways are left out. Names that
+    /// only differ in case appear once.
+    pub fn service_names(&self) -> BTreeSet<Text> {
+        let states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
+        let entries = [SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER]
+            .into_iter()
+            .flat_map(|kind| self.rules.config_entries().of_kind(kind))
+            .map(|entry| entry.definition.name.clone());
+        let mut names: BTreeMap<Text, Text> = BTreeMap::new();
+        for name in states.flat_map(application_names).chain(entries) {
+            names.entry(fold(&name)).or_insert(name);
+        }
+        names.into_values().collect()
+    }
+}
+
+/// Returns the service names that clients look up. A proxy counts under the name of the service that it
+/// represents, and gateways are left out. A name may appear more than once.
+fn application_names(state: &CurrentState) -> impl Iterator<Item = Text> + '_ {
+    state.catalog().names().iter().filter_map(|(name, usage)| {
+        if !usage.has_proxies_or_gateways() {
+            return Some(name.clone());
+        }
+        let (_, instance) = state.catalog().instances(name).next()?;
+        let service = &instance.service().value;
+        if service.kind.is_empty() {
+            Some(name.clone())
+        } else {
+            service.connect_service().map(Text::from)
+        }
+    })
+}

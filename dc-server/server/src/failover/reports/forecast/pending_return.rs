@@ -1,0 +1,119 @@
+//! Tells operators what lookups wait for before they move back after a failover, by the rules of
+//! [`crate::failover::returns::progress`].
+//!
+//! A *target* is the instances of a service in one datacenter. After a failure, the leader stores a
+//! *ceiling*, a limit on the target's lookups. It only raises the ceiling once the target is
+//! *complete*: reachable, and with enough healthy instances to take lookups back.
+
+use answers::forecast::PendingReturn;
+use api::failover_policy::{FailoverPolicy, InstanceCount, MinHealthy};
+use state::failovers::{ReturnPhase, StoredCeiling};
+use topology::{Datacenter, duration};
+
+use crate::failover::{
+    decision::{
+        Decision,
+        candidate::Candidate,
+        ceiling::{Evidence, TargetStatus, ceilings},
+    },
+    facts::{size, view::FederationView},
+    returns::progress::{hold_down, needs_permission},
+};
+
+/// Describes the return to the first target with a stored ceiling that is complete again, or else to the
+/// first with a stored ceiling at all; `None` if no target has one.
+pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<PendingReturn> {
+    let policy = &decision.plan.policy;
+    let candidates = &decision.candidates;
+    let statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+    let left = (0..candidates.len()).filter(|at| candidates[*at].stored.is_some());
+    let (complete, incomplete): (Vec<_>, Vec<_>) =
+        left.partition(|at| statuses[*at].is_complete(policy));
+    let at = *complete.first().or(incomplete.first())?;
+    let datacenter = |at: usize| candidates[at].target.datacenter(view);
+    let dc = datacenter(at);
+    let status = &statuses[at];
+    let stored = candidates[at].stored.as_ref()?;
+    let present = ceilings(policy, &statuses)[at];
+    let lacks_evidence = status.evidence == Evidence::Awaited
+        || (status.evidence == Evidence::Missing && complete.is_empty());
+    let text = if lacks_evidence {
+        format!("lookups move back when the instances in {dc} are confirmed")
+    } else if !status.reachable {
+        format!("lookups move back when {dc} is reachable")
+    } else if complete.is_empty() {
+        let Candidate { size, is_declared, .. } = candidates[at];
+        let instances =
+            if is_declared { status.normal } else { size::normal(size, policy).instances };
+        shortage(policy, dc, status, instances as usize)
+    } else if status.is_blocked {
+        format!("lookups move back when the path checks to {dc} pass")
+    } else if present.errors <= present.stored {
+        format!("lookups move back when the errors in {dc} end")
+    } else if present.degraded <= present.stored {
+        format!("lookups move back when {dc} is healthy")
+    } else if present.instances <= present.stored {
+        format!("lookups move back when {dc} has more healthy instances")
+    } else if needs_permission(policy, stored) && decision.moved == 0 && status.drained == 0 {
+        format!(
+            "{dc} answers because no other datacenter may; the wait ends when an operator runs causeway failover return"
+        )
+    } else {
+        delay(policy, status, stored)
+    };
+    Some(PendingReturn {
+        text,
+        incomplete: incomplete.into_iter().map(datacenter).cloned().collect(),
+    })
+}
+
+/// Describes what an incomplete target needs before lookups return: a sum of weights if its
+/// instances have different weights and their sum is too low, and otherwise a number of instances.
+/// `before` is the normal number of instances.
+fn shortage(
+    policy: &FailoverPolicy,
+    dc: &Datacenter,
+    status: &TargetStatus,
+    before: usize,
+) -> String {
+    let InstanceCount { healthy, healthy_weight, total, total_weight, .. } = status.count;
+    let part = |weight: u64, percent: u8| (weight * u64::from(percent)).div_ceil(100);
+    let (instances, weight) = match policy.min_healthy {
+        MinHealthy::Instances(instances) => (u64::from(instances), 0),
+        MinHealthy::Percent(percent) => (1, part(status.normal, percent)),
+    };
+    let weight = weight.max(part(status.normal, policy.return_healthy.0));
+    let each = (total_weight / total.max(1) as u64).max(1);
+    let is_even = total_weight == each * total as u64
+        && healthy_weight == each * healthy as u64
+        && status.normal <= each * before.max(total) as u64;
+    if !is_even && healthy_weight < weight {
+        return format!(
+            "lookups move back when the weights of the healthy instances in {dc} add up to {weight} (now {healthy_weight})"
+        );
+    }
+    let required = if is_even { instances.max(weight.div_ceil(each)) } else { instances };
+    if required == 1 {
+        return format!("lookups move back when {dc} has a healthy instance");
+    }
+    format!("lookups move back when {dc} has {required} healthy instances (now {healthy})")
+}
+
+/// Describes what still delays the return to a target that has recovered: an operator, a drain, the steps or
+/// the hold-down time.
+fn delay(policy: &FailoverPolicy, status: &TargetStatus, stored: &StoredCeiling) -> String {
+    if needs_permission(policy, stored) {
+        "lookups move back when an operator runs causeway failover return".to_owned()
+    } else if stored.phase == ReturnPhase::Rising && status.drained == 100 {
+        "lookups move back when the drain ends".to_owned()
+    } else if stored.phase == ReturnPhase::Rising {
+        format!("{} % of the lookups have moved back", stored.percent)
+    } else if stored.relapses > 0 {
+        let time = duration::format(hold_down(policy, stored));
+        format!(
+            "lookups move back after the hold-down time, which is {time} because of repeated failures"
+        )
+    } else {
+        "lookups move back after the hold-down time".to_owned()
+    }
+}

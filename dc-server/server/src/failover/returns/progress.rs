@@ -1,0 +1,303 @@
+//! Decides on the stored ceilings of a service's targets. Pure functions, called by the leader
+//! ([`crate::failover::task`]). A target is the instances of a service in one datacenter, and its ceiling is
+//! the percentage of its lookups that it accepts. A target is complete when it has recovered enough
+//! to take lookups back. Points in time count from the start of the server.
+//!
+//! ```text
+//!                           operator, if the        complete for the           ten steps
+//! the ceiling               return is manual        hold-down time
+//! falls at once ──▶ Waiting ───────────────▶ Permitted ───────────▶ Rising ──────────▶ removed at 100 %
+//!                      ▲                         │                     │
+//!                      └─────────────────────────┴─────────────────────┘ a setback during the return
+//! ```
+//!
+//! A ceiling is only stored if it moves lookups. A drain only lowers the stored ceiling of a target
+//! that is not complete, because a drain returns in steps of its own. If a target fails again
+//! during or soon after a return (a relapse), its next hold-down time is twice as long. A ceiling that a deployment has
+//! lowered needs no permission, and is no relapse.
+//!
+//! Errors that proxies report can also move lookups away, in steps. If such a move takes a step
+//! back, the ceiling rises at once, because the targets that received the lookups are overloaded. So it does if the comparison
+//! finds that these targets have collapsed.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use api::{
+    catalog::Text,
+    failover_policy::{FailoverPolicy, ReturnMode},
+};
+use state::failovers::{CeilingCause, ReturnPhase, StoredCeiling};
+
+use super::pause::PausedTargets;
+use crate::failover::{
+    decision::{
+        candidate::Candidate,
+        ceiling::{Ceiling, Evidence, TargetStatus, ceilings},
+        comparison::Comparison,
+        shares::{EPSILON, divide, intact_share},
+    },
+    facts::waits::awaits_permission,
+};
+
+/// How much a ceiling rises in one step, in percentage points.
+const STEP_PERCENT: u8 = 10;
+
+/// Maximum number of relapses that are counted for a target. Each one doubles its hold-down time.
+const RELAPSES_MAX: u8 = 3;
+
+/// How long after a return a new failure counts as a relapse, as a multiple of the policy's `hold_down`.
+const PROBATION_FACTOR: u32 = 10;
+
+/// What the leader remembers of a service between two checks. A new leader begins the hold-down time again.
+#[derive(Debug, Clone, Default)]
+pub struct ProgressMemory {
+    /// When the ceiling of each target rises next.
+    next_steps: BTreeMap<Text, Duration>,
+    /// For each target whose lookups have returned: until when a new failure counts as a relapse, and the
+    /// number of its relapses so far.
+    probations: BTreeMap<Text, (Duration, u8)>,
+    pub(super) paused: PausedTargets,
+}
+
+impl ProgressMemory {
+    /// Returns when to check the service again although nothing has changed; `None` if nothing is remembered.
+    pub fn next_check(&self) -> Option<Duration> {
+        let probations = self.probations.values().map(|(end, _)| end);
+        self.next_steps.values().chain(probations).copied().chain(self.paused.next_check()).min()
+    }
+}
+
+/// Returns the ceilings that the leader should store at the time `now`, and updates the timers in `memory`.
+/// The first candidate is the requested target. Call it again when the candidates change, and at
+/// [`ProgressMemory::next_check`].
+pub fn advance(
+    policy: &FailoverPolicy,
+    candidates: &[Candidate],
+    memory: &mut ProgressMemory,
+    now: Duration,
+) -> Vec<StoredCeiling> {
+    memory.probations.retain(|_, (end, _)| *end > now);
+    let mut timers = Timers { policy, due: std::mem::take(&mut memory.next_steps), memory, now };
+    let mut statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+    let present = candidates.iter().zip(ceilings(policy, &statuses));
+    let followed = present.map(|(candidate, ceiling)| timers.follow(candidate, &ceiling));
+    let mut next = Vec::from_iter(followed);
+    for (status, stored) in statuses.iter_mut().zip(&next) {
+        *status = status.with_stored(stored.as_ref());
+    }
+
+    for (at, candidate) in candidates.iter().enumerate() {
+        let is_new = candidate.stored.is_none();
+        next[at].take_if(|stored| !is_needed(policy, &statuses, at, stored, is_new));
+        statuses[at] = statuses[at].with_stored(next[at].as_ref());
+        if next[at].is_none() {
+            timers.memory.next_steps.remove(&candidate.name);
+        }
+    }
+    next.into_iter().flatten().collect()
+}
+
+/// Returns the hold-down time of a target, which doubles with each relapse: a `hold_down` of 30 s becomes 60,
+/// 120 and at most 240 s.
+pub fn hold_down(policy: &FailoverPolicy, stored: &StoredCeiling) -> Duration {
+    policy.hold_down.saturating_mul(1 << stored.relapses.min(RELAPSES_MAX))
+}
+
+/// Returns whether the return to a target waits for an operator to run `causeway failover return`.
+/// A ceiling that follows a move because of errors still rises when that move takes a step back.
+pub fn needs_permission(policy: &FailoverPolicy, stored: &StoredCeiling) -> bool {
+    policy.returns == ReturnMode::Manual && awaits_permission(stored)
+}
+
+/// Returns the ceiling after an operator has permitted the return, which also resets its relapses. If the service was
+/// made smaller or removed in a reachable datacenter, its present size becomes normal.
+pub fn permit_return(Candidate { stored, status, .. }: &Candidate) -> Option<StoredCeiling> {
+    let stored = stored.clone()?;
+    let registered = if status.reachable { status.count.total_weight } else { u64::MAX };
+    let phase = ReturnPhase::from_flags(stored.phase == ReturnPhase::Rising, true);
+    Some(StoredCeiling { normal: stored.normal.min(registered), phase, relapses: 0, ..stored })
+}
+
+/// While the requested target has recovered and only waits for an operator, holds back the substitutes that wait for an
+/// operator in their own datacenters. Otherwise two working datacenters would send their callers to each other. If all
+/// targets wait, the first one answers.
+pub(super) fn adopt_waits(
+    comparison: Comparison<'_>,
+    candidates: &mut [Candidate],
+    waiting: &BTreeSet<Text>,
+) {
+    let policy = comparison.policy;
+    let has_recovered = is_complete_without_remote_waits(comparison, candidates);
+    let only_waits = has_recovered
+        && candidates[0].stored.as_ref().is_some_and(|it| needs_permission(policy, it));
+    for Candidate { name, status, stored, .. } in &mut candidates[1..] {
+        if only_waits && waiting.contains(name) && status.is_usable() {
+            let cause = CeilingCause::RemoteWait;
+            *stored = Some(StoredCeiling {
+                target: name.clone(),
+                normal: status.normal,
+                cause,
+                ..Default::default()
+            });
+        }
+        // A requested target that fails again needs its substitutes.
+        stored.take_if(|stored| stored.cause == CeilingCause::RemoteWait && !has_recovered);
+        *status = status.with_stored(stored.as_ref());
+    }
+}
+
+/// Returns whether the requested target is complete, as if [`adopt_waits`] held no substitute back. Holding one back
+/// changes the loads, and with them whether a target counts as complete. So the decision must not see its own result.
+fn is_complete_without_remote_waits(comparison: Comparison<'_>, candidates: &[Candidate]) -> bool {
+    let is_held_back = |candidate: &Candidate| {
+        candidate.stored.as_ref().is_some_and(|stored| stored.cause == CeilingCause::RemoteWait)
+    };
+    if !candidates.iter().any(is_held_back) {
+        return candidates[0].status.is_complete(comparison.policy);
+    }
+
+    let status =
+        |it: &Candidate| if is_held_back(it) { it.status.with_stored(None) } else { it.status };
+    let mut statuses = Vec::from_iter(candidates.iter().map(status));
+    comparison.exempt(&mut statuses);
+    statuses[0].is_complete(comparison.policy)
+}
+
+/// Returns whether the ceiling of the target at index `at` must be stored: it moves lookups, or it
+/// is stored already and the target would usually have lookups but still waits for their return.
+/// `statuses` already contain the new ceilings.
+fn is_needed(
+    policy: &FailoverPolicy,
+    statuses: &[TargetStatus],
+    at: usize,
+    stored: &StoredCeiling,
+    is_new: bool,
+) -> bool {
+    let shares = divide(policy, statuses);
+    let usual = intact_share(policy, statuses, at);
+    let moves_lookups = usual > shares[at] + EPSILON && shares.iter().any(|share| *share > 0.0);
+    // A waiting target answers if no other one can. Its ceiling then moves nothing, but must stay until the
+    // target is complete and may take its lookups back.
+    let waits = !statuses[at].is_complete(policy) || needs_permission(policy, stored);
+    // An unreachable datacenter may have dropped back among the nearest ones, so that its usual share is now
+    // 0. It still counts as having had lookups while the requested target does not answer all of them.
+    let has_had_lookups = usual > 0.0 || (!statuses[at].reachable && shares[0] < 1.0 - EPSILON);
+    moves_lookups || (!is_new && waits && has_had_lookups)
+}
+
+/// Returns why a target is limited. A ceiling that a failure has lowered keeps that cause during its return, but not if
+/// it only stays low because the service was scaled in.
+fn cause(policy: &FailoverPolicy, candidate: &Candidate, present: &Ceiling) -> CeilingCause {
+    let Candidate { status, stored, .. } = candidate;
+    let is_complete = status.is_complete(policy);
+    let lacks_instances = present.instances < 1.0 || !is_complete;
+    let found = if status.errors.is_some() && present.errors <= present.by_condition() {
+        CeilingCause::Errors
+    } else if present.by_connection() < 1.0 || (lacks_instances && status.has_failed) {
+        CeilingCause::Failure
+    } else {
+        CeilingCause::Deployment
+    };
+
+    let Some(stored) = stored else { return found };
+    match (stored.cause, found) {
+        (CeilingCause::Deployment, _) | (CeilingCause::Errors, CeilingCause::Errors) => found,
+        (CeilingCause::RemoteWait, _) => CeilingCause::RemoteWait,
+        (_, CeilingCause::Deployment) if lacks_instances && !needs_permission(policy, stored) => {
+            found
+        }
+        _ => CeilingCause::Failure,
+    }
+}
+
+struct Timers<'a> {
+    policy: &'a FailoverPolicy,
+    /// When each ceiling was to rise next, as of the last check. [`Self::raise`] puts the entries of ceilings
+    /// that may still rise back into `memory`, so all other timers are cancelled.
+    due: BTreeMap<Text, Duration>,
+    memory: &'a mut ProgressMemory,
+    now: Duration,
+}
+
+impl Timers<'_> {
+    /// Lowers the stored ceiling of a target to the `present` one at once, or raises it, but only while the
+    /// target is complete. Returns the new ceiling, or `None` once it is 100 %.
+    fn follow(&mut self, candidate: &Candidate, present: &Ceiling) -> Option<StoredCeiling> {
+        let Candidate { name, status, stored, .. } = candidate;
+        let is_complete = status.is_complete(self.policy);
+        let limit = present.by_condition().min(if is_complete { 1.0 } else { present.drain });
+        let limit = (limit * 100.0 - EPSILON).ceil() as u8;
+
+        let unlimited =
+            || StoredCeiling { target: name.clone(), percent: 100, ..Default::default() };
+        let mut next = stored.clone().unwrap_or_else(unlimited);
+        next.cause = cause(self.policy, candidate, present);
+        let falls = limit < next.percent;
+        let is_returning = next.phase == ReturnPhase::Rising || self.due.contains_key(name);
+        if falls || (is_returning && !is_complete) {
+            next.relapses = self.relapses(&next, falls);
+            next.phase = if is_returning { ReturnPhase::Waiting } else { next.phase };
+        }
+        if falls {
+            next.percent = limit;
+            next.normal = status.normal;
+        }
+
+        match next.cause {
+            _ if limit <= next.percent || !is_complete => {
+                next.phase = ReturnPhase::from_flags(false, next.phase != ReturnPhase::Waiting);
+            }
+            _ if status.evidence == Evidence::Awaited => {}
+            CeilingCause::Errors => next.percent = limit,
+            _ if status.is_urgent && !needs_permission(self.policy, &next) => next.percent = limit,
+            _ => next = self.raise(next, limit),
+        }
+        debug_assert!(next.percent <= limit, "a stored ceiling is never above the present one");
+        (next.percent < 100).then_some(next)
+    }
+
+    /// Returns the relapses of a target that has just got worse.
+    fn relapses(&self, stored: &StoredCeiling, falls: bool) -> u8 {
+        let probation = self.memory.probations.get(&stored.target).filter(|_| falls);
+        let relapses = match probation {
+            _ if stored.cause == CeilingCause::Deployment => stored.relapses,
+            Some((_, relapses)) => relapses + 1,
+            None => stored.relapses + u8::from(stored.phase == ReturnPhase::Rising),
+        };
+        relapses.min(RELAPSES_MAX)
+    }
+
+    /// Raises a ceiling by the steps that are due, up to `limit` percent, unless it waits for an
+    /// operator. The first step follows the hold-down time, and each further one a tenth of
+    /// `return_over`. Reaching the limit begins the time in which a failure is a relapse.
+    fn raise(&mut self, mut stored: StoredCeiling, limit: u8) -> StoredCeiling {
+        let Self { policy, now, .. } = *self;
+        if needs_permission(policy, &stored) {
+            return stored;
+        }
+        let step = policy.return_over() / u32::from(100 / STEP_PERCENT);
+        let wait =
+            if stored.phase == ReturnPhase::Rising { step } else { hold_down(policy, &stored) };
+        let first = now.saturating_add(wait);
+        // Take the earlier time: an operator may have reset the relapses, which shortens the hold-down time.
+        let mut due = self.due.get(&stored.target).map_or(first, |due| first.min(*due));
+        while due <= now && stored.percent < limit {
+            stored.percent = (stored.percent + STEP_PERCENT).min(limit);
+            stored.phase = ReturnPhase::Rising;
+            due = due.saturating_add(step);
+        }
+        if stored.percent < limit {
+            self.memory.next_steps.insert(stored.target.clone(), due);
+        } else if stored.cause != CeilingCause::Deployment {
+            let end = now.saturating_add(policy.hold_down.saturating_mul(PROBATION_FACTOR));
+            self.memory.probations.insert(stored.target.clone(), (end, stored.relapses));
+        }
+        stored
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -211,7 +211,9 @@ impl Failover {
 
     /// Returns whether the default policy tries the nearest datacenters. Resolvers always name their targets.
     fn services_follow_distance(&self) -> bool {
-        self.default.as_ref().is_some_and(|it| matches!(it.to, DatacenterPreference::Nearest(_)))
+        self.default
+            .as_ref()
+            .is_some_and(|policy| matches!(policy.to, DatacenterPreference::Nearest(_)))
     }
 
     /// Returns the counters of the changes in the federation that can affect the decision for a
@@ -234,6 +236,10 @@ impl Failover {
     /// Returns the datacenters that an operator has removed from the federation.
     fn removed_datacenters(&self) -> Vec<Datacenter> {
         let removals = self.federation.as_ref().map(Federation::removals).unwrap_or_default();
-        removals.iter().filter(|it| !it.is_lifted).map(|it| it.dc.clone()).collect()
+        removals
+            .iter()
+            .filter(|removal| !removal.is_lifted)
+            .map(|removal| removal.dc.clone())
+            .collect()
     }
 }

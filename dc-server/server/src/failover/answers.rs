@@ -105,6 +105,7 @@ impl Failover {
             let answer = Box::pin(self.answer_catalog(lookup, caller, blocking));
             return Ok(with_contact(answer.await?, last_contact()));
         }
+
         let key = self.decision_key(lookup, caller.remote)?;
         let request =
             LookupRequest { lookup, key: &key, agent: caller.agent, access: caller.access };
@@ -112,6 +113,7 @@ impl Failover {
             query::check_lookup(lookup)?;
             self.wait_for_visible(request, blocking).await?;
         }
+
         let last_contact = last_contact();
         Ok(with_contact(self.run_step(request, Self::current_answer).await?, last_contact))
     }
@@ -167,6 +169,7 @@ impl Failover {
         if request.access.here().is_unrestricted() {
             return self.wait(request, blocking).await;
         }
+
         // Returns the index of the decision, to wait on, or `None` if the caller's answer has changed.
         let unchanged = move |this: &Self, request: LookupRequest<'_>| {
             let mut states = this.states();
@@ -177,6 +180,7 @@ impl Failover {
                 || this.build_answer(&mut states, request, &cached)?.meta.index == blocking.index;
             Ok(is_same.then_some(cached.index))
         };
+
         let until = Instant::now() + blocking.wait;
         while Instant::now() < until {
             let Some(index) = self.run_step(request, unchanged).await? else { break };

@@ -73,9 +73,9 @@ pub fn decide(
     subject: &FailoverSubject,
 ) -> Result<Option<Decision>, RpcError> {
     let Some((plan, query)) = plan_subject(view, subject)? else { return Ok(None) };
-    let is_standby = subject.as_service().is_some_and(|it| it.target.standby);
-    let (candidates, outcome) = evaluate(&Targets::new(view, &plan, subject), is_standby)?;
-    let Outcome { mut parts, reason, moved, limited } = outcome;
+    let is_standby = subject.as_service().is_some_and(|service| service.target.standby);
+    let (candidates, outcome, reason) = evaluate(&Targets::new(view, &plan, subject), is_standby)?;
+    let Outcome { mut parts, moved, limited } = outcome;
 
     let may_be_empty = !is_standby && !matches!(reason, Reason::NoMirror | Reason::ChecksIgnored);
     let unconfirmed =
@@ -97,9 +97,9 @@ fn last_resort(
 ) -> Result<Option<usize>, RpcError> {
     let statuses = || candidates.iter().map(|candidate| candidate.status);
     let requested = candidates[0].status;
-    let has_answer = statuses().any(|it| it.is_usable())
+    let has_answer = statuses().any(|status| status.is_usable())
         || (requested.reachable && requested.count.available > 0);
-    if has_answer || statuses().all(|it| it.count.healthy + it.count.unconfirmed == 0) {
+    if has_answer || statuses().all(|status| status.count.healthy + status.count.unconfirmed == 0) {
         return Ok(None);
     }
 
@@ -172,7 +172,7 @@ impl Decision {
         if !self.candidates[answering].status.is_usable() {
             return self.candidates.len() - 1;
         }
-        self.candidates[..answering].iter().filter(|it| it.status.reachable).count()
+        self.candidates[..answering].iter().filter(|candidate| candidate.status.reachable).count()
     }
 }
 
@@ -180,30 +180,31 @@ impl TargetPart {
     const REQUESTED: Self = Self { target: 0, share: 1.0 };
 }
 
-/// The fields of [`Decision`] that [`evaluate`] determines.
+/// How the lookups are divided. The fields are those of [`Decision`].
 struct Outcome {
     parts: Vec<TargetPart>,
-    reason: Reason,
     moved: u8,
     limited: Vec<(usize, Ceiling)>,
 }
 
 impl Outcome {
-    fn requested(reason: Reason) -> Self {
-        Self { parts: vec![TargetPart::REQUESTED], reason, moved: 0, limited: Vec::new() }
+    fn requested() -> Self {
+        Self { parts: vec![TargetPart::REQUESTED], moved: 0, limited: Vec::new() }
     }
 
-    /// Divides the lookups among targets with these statuses. The reason is a placeholder that the caller
-    /// replaces.
+    /// Divides the lookups among targets with these statuses.
     fn of(policy: &FailoverPolicy, statuses: &[TargetStatus]) -> Self {
         let shares = divide(policy, statuses);
+
         let mut limited = Vec::from_iter(ceilings(policy, statuses).into_iter().enumerate());
         limited.retain(|(at, ceiling)| {
             ceiling.value() < 1.0 && intact_share(policy, statuses, *at) > shares[*at] + EPSILON
         });
+
         let moved = percent(shares::moved(policy, statuses, &shares));
         // A waiting substitute takes nothing away while all lookups are where they usually are.
         limited.retain(|(_, ceiling)| moved > 0 || ceiling.reason() != Reason::Waiting);
+
         let parts = shares.into_iter().enumerate().filter(|(_, share)| *share > 0.0);
         let mut parts = Vec::from_iter(parts.map(|(target, share)| TargetPart { target, share }));
         match &mut *parts {
@@ -211,17 +212,17 @@ impl Outcome {
             [only] => only.share = 1.0,
             _ => {}
         }
-        Self { parts, reason: Reason::Requested, moved, limited }
+        Self { parts, moved, limited }
     }
 }
 
-/// Returns the evaluated candidates and who answers. In the common case that the requested target answers
+/// Returns the evaluated candidates, who answers, and why. In the common case that the requested target answers
 /// alone, the other targets are not counted at all. `is_standby` asks for the targets that would answer if the present
 /// ones failed.
 fn evaluate(
     targets: &Targets<'_>,
     is_standby: bool,
-) -> Result<(Vec<Candidate>, Outcome), RpcError> {
+) -> Result<(Vec<Candidate>, Outcome, Reason), RpcError> {
     let policy = &targets.plan.policy;
     let requested = targets.requested()?;
     let ignores_checks = targets.ignores_checks(&requested);
@@ -230,21 +231,24 @@ fn evaluate(
         && Ceiling::of(policy, &requested.status).value() == 1.0;
     if (ignores_checks || answers_alone) && !is_standby {
         let reason = if ignores_checks { Reason::ChecksIgnored } else { Reason::Requested };
-        return Ok((vec![requested], Outcome::requested(reason)));
+        return Ok((vec![requested], Outcome::requested(), reason));
     }
 
     let candidates = targets.with_substitutes(requested)?;
-    let mut statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+    let mut statuses = Vec::from_iter(candidates.iter().map(|candidate| candidate.status));
     let mut outcome = Outcome::of(policy, &statuses);
-    outcome.reason = reason(targets, &candidates, &outcome);
+    let reason = reason(targets, &candidates, &outcome);
 
     if is_standby {
-        outcome.parts.iter().for_each(|it| statuses[it.target] = statuses[it.target].failed());
+        outcome
+            .parts
+            .iter()
+            .for_each(|part| statuses[part.target] = statuses[part.target].failed());
         targets.plan.comparison().exempt(&mut statuses);
         outcome.parts = Outcome::of(policy, &statuses).parts;
         outcome.parts.retain(|part| statuses[part.target].is_usable());
     }
-    Ok((candidates, outcome))
+    Ok((candidates, outcome, reason))
 }
 
 /// Returns the one reason that best explains an outcome. Reasons why lookups cannot move come first, then
@@ -255,26 +259,31 @@ fn reason(
     Outcome { parts, limited, .. }: &Outcome,
 ) -> Reason {
     let answering = || parts.iter().map(|part| candidates[part.target].status);
-    let lacks_mirror =
-        |it: &Candidate| it.status.reachable && view.state(it.target.datacenter(view)).is_none();
-    if answering().all(|it| it.count.available == 0) && candidates.iter().any(lacks_mirror) {
+    let lacks_mirror = |candidate: &Candidate| {
+        candidate.status.reachable && view.state(candidate.target.datacenter(view)).is_none()
+    };
+    if answering().all(|status| status.count.available == 0) && candidates.iter().any(lacks_mirror)
+    {
         return Reason::NoMirror;
     }
 
     let is_requested = *parts == [TargetPart::REQUESTED];
-    let has_stayed = answering().any(|it| it.drained == 100);
-    let waits = |it: &Candidate| {
-        it.status.drained == 0 && !it.status.is_blocked && it.status.is_sufficient(policy)
+    let has_stayed = answering().any(|status| status.drained == 100);
+    let waits = |candidate: &Candidate| {
+        candidate.status.drained == 0
+            && !candidate.status.is_blocked
+            && candidate.status.is_sufficient(policy)
     };
     if has_stayed && candidates.iter().any(waits) {
         return Reason::Waiting;
     }
     if has_stayed || (is_requested && !candidates[0].status.is_sufficient(policy)) {
-        let is_alone = candidates.iter().all(|it| it.target.dc == candidates[0].target.dc);
+        let is_alone =
+            candidates.iter().all(|candidate| candidate.target.dc == candidates[0].target.dc);
         return if is_alone { Reason::NoPolicy } else { Reason::NoSubstitute };
     }
 
-    let is_kept = answering().any(|it| it.exemption == Exemption::MissingInstances);
+    let is_kept = answering().any(|status| status.exemption == Exemption::MissingInstances);
     let mut reasons = limited.iter().map(|(_, ceiling)| ceiling.reason());
     let drained = reasons.clone().find(|reason| *reason == Reason::Drained);
     drained.or_else(|| reasons.next()).unwrap_or(match candidates[0].status {

@@ -132,11 +132,13 @@ impl FailoverRecorder {
         let (view, mut due) = self.observe().await;
         add_dependents(view.rules(), &mut due);
         self.shares.mark(&due);
+
         let rules = FailoverRules::of(&view, &self.failover);
         if self.sampled.as_ref() != Some(&rules) {
             self.shares.mark_all();
             self.sampled = Some(rules.clone());
         }
+
         if !self.raft.is_leader() || self.raft.check_support(CommandGroup::Failover).is_err() {
             self.timers.clear();
             self.moves.forget();
@@ -150,7 +152,12 @@ impl FailoverRecorder {
             due.extend(self.sizes.all().map(|(service, _)| service.clone()));
             self.checked = Some(rules.clone());
         }
-        due.extend(self.timers.iter().filter(|(_, (at, _))| now >= *at).map(|(it, _)| it.clone()));
+        due.extend(
+            self.timers
+                .iter()
+                .filter(|(_, (at, _))| now >= *at)
+                .map(|(service, _)| service.clone()),
+        );
         let survey = self.update_survey(&mut due);
 
         // Lookups do not need the records for a failover, so they get their answers first.
@@ -183,13 +190,16 @@ impl FailoverRecorder {
         let drains = self.failover.federation.as_ref().map(Federation::drains).unwrap_or_default();
         let before = self.failover.observations.load_full();
         let limits = state.caller_limits().clone();
-        let limited =
-            Vec::from_iter(limits.changed_since(&before.limits).map(|(it, _)| it.clone()));
+        let limited = Vec::from_iter(
+            limits.changed_since(&before.limits).map(|(service, _)| service.clone()),
+        );
+
         let mirrors = &self.failover.mirrors;
         let remote = view.datacenters()[1..].iter().map(|dc| {
             (dc.name.clone(), dc.health, mirrors.get(&dc.name).and_then(|mirror| mirror.age()))
         });
         let outages = before.outages.next(remote, mirrors.limits(), observed_at);
+
         let wakes_lookups = drains != before.drains
             || !limited.is_empty()
             || outages.changes_decisions(&before.outages);
@@ -212,11 +222,13 @@ impl FailoverRecorder {
         let survey = self.failover.survey.load_full();
         let earlier = std::mem::replace(&mut self.survey, survey.clone());
         let none = Survey::default();
-        let [before, after] = [&earlier, &survey].map(|it| it.as_deref().unwrap_or(&none));
+        let [before, after] = [&earlier, &survey].map(|survey| survey.as_deref().unwrap_or(&none));
         if !std::ptr::eq(before, after) {
             let services = before.scopes.keys().chain(after.scopes.keys());
             due.extend(
-                services.filter(|it| before.scopes.get(*it) != after.scopes.get(*it)).cloned(),
+                services
+                    .filter(|service| before.scopes.get(*service) != after.scopes.get(*service))
+                    .cloned(),
             );
             if before.waiting != after.waiting {
                 due.extend(self.failovers.all().map(|(service, _)| service.clone()));
@@ -239,7 +251,7 @@ impl FailoverRecorder {
             let failing = || *failing.get_or_insert_with(|| failing_percent(facts.view));
             let decide = || facts.records(service, &mut timers, failing);
             let mut scopes =
-                facts.survey.and_then(|it| it.scopes.get(service)).into_iter().flatten();
+                facts.survey.and_then(|survey| survey.scopes.get(service)).into_iter().flatten();
             let records = if scopes.any(is_slow) { in_place(decide) } else { decide() }?;
 
             if let Some(at) = records.next_check {
@@ -262,8 +274,11 @@ fn add_dependents(state: &CurrentState, changed: &mut BTreeSet<FoldedKey>) {
     while !changed.is_empty() {
         let resolvers = state.config_entries().of_kind(SERVICE_RESOLVER);
         let depends = resolvers.filter(|entry| {
-            let mut targets =
-                entry.definition.resolver().into_iter().flat_map(|it| it.target_services());
+            let mut targets = entry
+                .definition
+                .resolver()
+                .into_iter()
+                .flat_map(|resolver| resolver.target_services());
             targets.any(|target| changed.contains(&fold(target)))
         });
         let names = depends.map(|entry| fold(&entry.definition.name));

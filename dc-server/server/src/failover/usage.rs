@@ -170,6 +170,7 @@ impl Usage {
         if is_empty && !matches!(operation, Operation::Read(RecordRead::KvGet { .. })) {
             return;
         }
+
         for used in RemoteUse::of(dc, operation) {
             if used.kind != UseKind::Lock || answer.meta.lock_fence.is_some() {
                 self.record(used);
@@ -197,16 +198,16 @@ impl Usage {
     /// Forgets keys, locks and sessions that a request deletes.
     fn forget_deleted(&self, dc: &Datacenter, operation: &Operation) {
         let is_key =
-            |it: &RemoteUse| it.dc == *dc && matches!(it.kind, UseKind::Key | UseKind::Lock);
+            |used: &RemoteUse| used.dc == *dc && matches!(used.kind, UseKind::Key | UseKind::Lock);
         match operation {
             Operation::Write(RecordWrite::KvDelete { key, .. }) => {
-                self.forget(|it| is_key(it) && *it.name == **key)
+                self.forget(|used| is_key(used) && *used.name == **key)
             }
             Operation::Write(RecordWrite::KvDeleteTree { prefix }) => {
-                self.forget(|it| is_key(it) && it.name.starts_with(&**prefix));
+                self.forget(|used| is_key(used) && used.name.starts_with(&**prefix));
             }
             Operation::Write(RecordWrite::SessionDestroy { id }) => {
-                self.forget(|it| it.session == *id)
+                self.forget(|used| used.session == *id)
             }
             _ => {}
         }
@@ -238,15 +239,18 @@ impl Usage {
         if lookups.insert(subject.clone(), (service.clone(), now + MEMORY)).is_some() {
             return;
         }
+
         self.version.fetch_add(1, Relaxed);
         for (only, len_max) in [(Some(&service), SERVICE_LOOKUPS_LEN_MAX), (None, LOOKUPS_LEN_MAX)]
         {
-            let selected = lookups.iter().filter(|(_, (of, _))| only.is_none_or(|it| it == of));
+            let selected =
+                lookups.iter().filter(|(_, (of, _))| only.is_none_or(|wanted| wanted == of));
             let len = |subject: &FailoverSubject| LOOKUP_LEN_MIN + subject.text_len();
             let mut total: usize = selected.clone().map(|(subject, _)| len(subject)).sum();
             if total <= len_max {
                 continue;
             }
+
             let mut oldest: Vec<_> =
                 selected.map(|(subject, (_, end))| (*end, subject.clone())).collect();
             oldest.sort_unstable();
@@ -287,7 +291,7 @@ impl Usage {
                 .answered
                 .lock()
                 .iter()
-                .map(|(dc, it)| (dc.clone(), age(it)))
+                .map(|(dc, last)| (dc.clone(), age(last)))
                 .collect(),
             ..UsageReport::default()
         }
@@ -302,6 +306,7 @@ impl Usage {
         let now = Instant::now();
         let rest = |end: &Instant| (*end > now).then(|| (*end - now).as_secs());
         let mut saved = SavedUsage::default();
+
         let uses = self.uses.lock();
         saved
             .uses
@@ -311,12 +316,14 @@ impl Usage {
             .dropped_uses
             .extend(dropped.filter_map(|((dc, kind), end)| Some((dc.clone(), *kind, rest(end)?))));
         drop(uses);
+
         for (service, end) in self.dropped_lookups.lock().iter() {
             saved.dropped_lookups.extend(rest(end).map(|rest| (service.clone(), rest)));
         }
         for (subject, (service, end)) in self.lookups.lock().iter() {
             saved.lookups.extend(rest(end).map(|rest| (service.clone(), subject.clone(), rest)));
         }
+
         saved.uses.sort();
         saved.lookups.sort();
         saved
@@ -330,6 +337,7 @@ impl Usage {
             .dropped
             .extend(dropped_uses.into_iter().map(|(dc, kind, rest)| ((dc, kind), end(rest))));
         drop(table);
+
         let dropped_lookups =
             dropped_lookups.into_iter().map(|(service, rest)| (service, end(rest)));
         self.dropped_lookups.lock().extend(dropped_lookups);
@@ -348,21 +356,25 @@ impl UsageReport {
         self.lookups.extend(other.lookups);
         self.lookups.sort();
         self.lookups.dedup();
+
         let lives = [self.certificate_life_ms, other.certificate_life_ms];
         self.limited_services = self.limited_services.max(other.limited_services);
         self.certificate_life_ms = lives.into_iter().flatten().min();
         if self.certificate_life_ms == other.certificate_life_ms {
             self.expiring_authority = other.expiring_authority;
         }
+
         self.dropped_uses.extend(other.dropped_uses);
         self.dropped_lookups.extend(other.dropped_lookups);
         self.dropped_errors.extend(other.dropped_errors);
+
         if other.traffic != TrafficTotals::default() {
             self.traffic = other.traffic;
         }
         self.errors.extend(other.errors);
         self.waiting.extend(other.waiting);
         self.paths = self.paths.or(other.paths);
+
         for (dc, age) in other.answered_ms {
             let known = self.answered_ms.entry(dc).or_insert(age);
             *known = age.min(*known);
@@ -391,6 +403,7 @@ impl RemoteUse {
             session: session.into(),
         };
         let key = |key: &str| used(UseKind::Key, key, "");
+
         let mut uses = match operation {
             // Proxies only look for the mesh gateways of a datacenter while they use its instances.
             Operation::Lookup(lookup) if lookup.selection.by_kind => Vec::new(),
@@ -420,9 +433,10 @@ impl RemoteUse {
             })),
             _ => Vec::new(),
         };
-        uses.retain(|it| match it.kind {
-            UseKind::Service => !is_internal_service(&it.name),
-            UseKind::Key | UseKind::Lock => !it.name.starts_with(KEY_PREFIX),
+
+        uses.retain(|used| match used.kind {
+            UseKind::Service => !is_internal_service(&used.name),
+            UseKind::Key | UseKind::Lock => !used.name.starts_with(KEY_PREFIX),
             UseKind::Query | UseKind::Session => true,
         });
         uses

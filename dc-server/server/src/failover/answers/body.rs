@@ -58,11 +58,13 @@ impl Failover {
             // An empty list would be wrong, and would replace a good one in caches.
             return Err(no_mirror(dc));
         }
+
         let mut meta = AnswerMeta {
             index: cached.index,
             unconfirmed: decision.is_last_resort,
             ..AnswerMeta::default()
         };
+
         let access = match &decision.query {
             Some(query) if !query.token.is_empty() => Cow::Owned(access.with_token(&query.token)?),
             _ => Cow::Borrowed(access),
@@ -71,6 +73,7 @@ impl Failover {
             Some(query) => locate_client(&states.local, lookup, query),
             None => Cow::Borrowed(lookup),
         };
+
         let mut views = Vec::new();
         let mut bodies = Vec::new();
         let mut sorted = false;
@@ -83,6 +86,7 @@ impl Failover {
             // Without the coordinate of the node there are no distances.
             sorted = states.local.coordinates().get(near).is_some();
             meta.served.push(dc.clone());
+
             let (found, view) = if dc == self.home() {
                 let engine =
                     if cached.caller == *dc { &*self.local.queries } else { &self.exported };
@@ -98,10 +102,12 @@ impl Failover {
                     mirror.answers().sampled_answer(&state, &lookup, sample, &authorizer)?;
                 (found, authorizer.view(&CATALOG))
             };
+
             views.push(view);
             meta.filtered |= found.meta.filtered;
             bodies.push(found.body);
         }
+
         let mut body = merge::lists(lookup.format, bodies)?;
         if views.iter().any(|view| *view != 0) {
             // While targets share the lookups, each agent has its own answer.
@@ -109,11 +115,14 @@ impl Failover {
             let subject = AnswerSubject::Lookup(Box::new(lookup.clone()));
             meta.index = self.changes.index(subject, &views, cached.version(), cached.index, &body);
         }
+
         if let Some(query) = &decision.query {
-            let (dc, position) = served.first().map_or((self.home(), 0), |it| (it.dc, it.position));
+            let (dc, position) =
+                served.first().map_or((self.home(), 0), |first| (first.dc, first.position));
             body =
                 query_body(lookup.format, query, dc, decision.failovers(position), sorted, &body)?;
         }
+
         Ok(Answer { outcome: AnswerOutcome::Found, meta, body })
     }
 
@@ -128,17 +137,20 @@ impl Failover {
     ) -> Vec<ServedTarget<'a>> {
         let parts = self.answering_parts(decision);
         let balancing = Balancing::of(lookup, agent);
+
         let served = |part: &TargetPart, portion| {
             let target = &decision.candidates[part.target].target;
             let dc = target.dc.as_ref().unwrap_or(caller);
             ServedTarget { position: part.target, target, dc, portion }
         };
+
         let mut all = if let [only] = parts {
             let ignores_checks = decision.ignores_checks();
             vec![served(only, InstancePortion { ignores_checks, ..InstancePortion::ALL })]
         } else {
-            let counts =
-                parts.iter().map(|it| (it.share, decision.candidates[it.target].status.count));
+            let counts = parts
+                .iter()
+                .map(|part| (part.share, decision.candidates[part.target].status.count));
             let portions = portions(&Vec::from_iter(counts), balancing, lookup.format, agent.seed);
             parts
                 .iter()
@@ -146,6 +158,7 @@ impl Failover {
                 .filter_map(|(part, portion)| Some(served(part, portion?)))
                 .collect()
         };
+
         if balancing == Balancing::Instances && decision.query.is_none() {
             self.qualify_repeated_nodes(states, caller, &mut all);
         }
@@ -164,9 +177,10 @@ impl Failover {
         let mut state_of = |dc: &Datacenter| {
             if dc == self.home() { Some(states.local.clone()) } else { states.mirror(dc) }
         };
+
         let mut earlier = Vec::from_iter(state_of(caller).map(|state| (caller, state)));
         for ServedTarget { target, dc, portion, .. } in
-            served.iter_mut().filter(|it| it.dc != caller)
+            served.iter_mut().filter(|entry| entry.dc != caller)
         {
             let Some(state) = state_of(dc) else { continue };
             portion.qualifies_nodes =
@@ -184,6 +198,7 @@ impl Failover {
         if decision.query.is_none() || decision.parts.len() < 2 {
             return &decision.parts;
         }
+
         let seed = self.jitter.fetch_add(1, Ordering::Relaxed);
         let mut rest: f64 = SmallRng::seed_from_u64(seed).random();
         let drawn = decision.parts.iter().position(|part| {
@@ -210,6 +225,7 @@ impl Failover {
             // The DNS interface shuffles the records itself.
             return None;
         }
+
         let limit = if run.limit == 0 { usize::MAX } else { run.limit as usize };
         let seed = self.jitter.fetch_add(1, Ordering::Relaxed);
         Some(InstanceSample {
@@ -234,11 +250,13 @@ fn locate_client<'a>(
     if **near != *NEAR_CLIENT {
         return Cow::Borrowed(request);
     }
+
     let mut found = state.catalog().at_address(client);
     let is_local = client.parse::<IpAddr>().ok().is_none_or(|address| address.is_loopback());
     let node = found.find(|(_, instance)| instance.is_none());
     let node = node.map(|(host, _)| &host.node().value.name);
     let node = node.or_else(|| is_local.then_some(&run.agent));
+
     let mut located = request.clone();
     located.selection.near = node.cloned().unwrap_or_default();
     Cow::Owned(located)

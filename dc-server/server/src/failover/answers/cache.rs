@@ -142,13 +142,16 @@ impl Failover {
         key: &DecisionKey,
     ) -> Result<Option<Arc<CachedDecision>>, RpcError> {
         let before = self.decisions.get(key);
-        if let Some(cached) = before.as_ref().filter(|it| self.is_current(it, states, key)) {
+        if let Some(cached) = before.as_ref().filter(|cached| self.is_current(cached, states, key))
+        {
             return Ok(Some(cached.clone()));
         }
+
         // Read the versions before the view, so that a concurrent change invalidates the decision.
         let rules = self.rules_version(&states.local, key);
         let view = self.view_for(states, key.remote_caller.as_ref())?;
         let Some(decision) = decide(&view, &key.subject)? else { return Ok(None) };
+
         let cached =
             Arc::new(self.decisions.with_versions(&view, decision, rules, before.as_deref()));
         self.decisions.insert(&view, key.clone(), cached.clone());
@@ -173,10 +176,11 @@ impl Failover {
         if key.remote_caller.is_some() || !(passing || key.subject.needs_own_forecast()) {
             return;
         }
+
         let now = self.start.elapsed().as_secs();
         let record_at = &cached.record_at[usize::from(passing)];
         if now >= record_at.load(Relaxed)
-            && decision.candidates.iter().any(|it| it.status.count.total > 0)
+            && decision.candidates.iter().any(|candidate| candidate.status.count.total > 0)
         {
             record_at.store(now + RECORD_INTERVAL.as_secs(), Relaxed);
             let subject = key.subject.clone().with_passing(passing);
@@ -199,15 +203,19 @@ impl Failover {
                 Some(query::version(&*states.mirror(dc)?, part))
             }
         };
+
         cached.rules == rules
             && cached.versions.iter().all(|(dc, part, known)| version(dc, part) == *known)
     }
 
     fn rules_version(&self, state: &CurrentState, key: &DecisionKey) -> RulesVersion {
-        let service = key.subject.as_service().map(|it| &it.name);
+        let service = key.subject.as_service().map(|service| &service.name);
         let indexes = |name| [state.failovers().index_of(name), state.sizes().index_of(name)];
         RulesVersion {
-            federation: self.federation_versions(&key.subject).map(|it| *it.borrow()).sum(),
+            federation: self
+                .federation_versions(&key.subject)
+                .map(|version| *version.borrow())
+                .sum(),
             rules: key.subject.rules_index(state),
             records: service.map(indexes).unwrap_or_default(),
             drains: state.drains().index(),
@@ -243,25 +251,29 @@ impl Decisions {
             (dc, part, version)
         });
         let versions: Vec<_> = versions.collect();
+
         let sum = versions
             .iter()
             .flat_map(|(_, _, version)| *version)
             .map(|version| version.index)
             .sum::<u64>();
-        let is_same = |it: &CachedDecision| {
-            it.versions == versions
-                && it.decision.targets().eq(decision.targets())
-                && it.decision.ignores_checks() == decision.ignores_checks()
-                && it.decision.is_last_resort == decision.is_last_resort
-                && it.decision.query == decision.query
+
+        let is_same = |known: &CachedDecision| {
+            known.versions == versions
+                && known.decision.targets().eq(decision.targets())
+                && known.decision.ignores_checks() == decision.ignores_checks()
+                && known.decision.is_last_resort == decision.is_last_resort
+                && known.decision.query == decision.query
         };
         let index = match before {
-            Some(it) if is_same(it) => it.index,
-            _ => next_index(sum, fingerprint(&decision, &rules), before.map(|it| it.index)),
+            Some(known) if is_same(known) => known.index,
+            _ => next_index(sum, fingerprint(&decision, &rules), before.map(|known| known.index)),
         };
-        let reachable = decision.candidates.iter().filter(|it| it.status.reachable);
-        let missing =
-            reachable.map(|it| it.target.datacenter(view)).find(|dc| view.state(dc).is_none());
+
+        let reachable = decision.candidates.iter().filter(|candidate| candidate.status.reachable);
+        let missing = reachable
+            .map(|candidate| candidate.target.datacenter(view))
+            .find(|dc| view.state(dc).is_none());
         CachedDecision {
             missing_mirror: missing.filter(|_| decision.reason == Reason::NoMirror).cloned(),
             caller: view.home().clone(),
@@ -269,8 +281,8 @@ impl Decisions {
             index,
             // Indexes of one lineage only grow.
             lineage: before
-                .filter(|it| it.index <= index)
-                .map_or_else(|| self.next_lineage.fetch_add(1, Relaxed), |it| it.lineage),
+                .filter(|known| known.index <= index)
+                .map_or_else(|| self.next_lineage.fetch_add(1, Relaxed), |known| known.lineage),
             rules,
             versions,
             record_at: Default::default(),

@@ -52,6 +52,7 @@ impl Failover {
         let Some(blocking) = blocking.filter(|blocking| blocking.index > 0) else {
             return self.read_catalog(request, caller).await;
         };
+
         let _permit = self.local.queries.blocking_permit()?;
         let until = self.wait_end(blocking);
         loop {
@@ -63,6 +64,7 @@ impl Failover {
                 }
                 _ => self.watch_catalogs(),
             };
+
             let answer = self.read_catalog(request, caller).await?;
             if answer.meta.index != blocking.index || Instant::now() >= until {
                 return Ok(answer);
@@ -81,13 +83,15 @@ impl Failover {
         let LookupCaller { remote: remote_caller, agent, access } = caller;
         let mut states = self.states();
         let view = self.view_for(&mut states, remote_caller)?;
+
         let (names, is_list) = match &request.subject {
             LookupSubject::Service(name) => (BTreeSet::from([name.clone()]), false),
             _ => (view.service_names(), true),
         };
         let home = visible_catalog(&view, view.home(), access)?;
         let mut catalog = ServedCatalog { home, moved: Default::default() };
-        for name in names.into_iter().filter(|it| access.may_read_service(view.home(), it)) {
+
+        for name in names.into_iter().filter(|name| access.may_read_service(view.home(), name)) {
             let (lookup, key) = self.health_lookup(&name, request, remote_caller)?;
             let Some(cached) = self.decide_cached(&mut states, &key)? else { continue };
             match &cached.missing_mirror {
@@ -95,13 +99,16 @@ impl Failover {
                 Some(dc) => return Err(no_mirror(dc)),
                 None => self.record_use(&lookup, &key, &cached),
             }
+
             if !cached.decision.is_unchanged(&name) {
                 let served = self.served_targets(&mut states, &lookup, agent, &cached);
-                let parts =
-                    served.iter().map(|it| self.served_part(&view, &lookup, &cached, it, access));
+                let parts = served
+                    .iter()
+                    .map(|target| self.served_part(&view, &lookup, &cached, target, access));
                 catalog.moved.insert(name, parts.collect::<Result<_, _>>()?);
             }
         }
+
         self.encode(catalog, request).await
     }
 
@@ -153,6 +160,7 @@ impl Failover {
         let is_list = !matches!(request.subject, LookupSubject::Service(_));
         let home = (is_list || catalog.moved.is_empty()).then_some(&catalog.home);
         let remote = catalog.moved.values().flatten().map(|part| &part.catalog);
+
         let mut meta = AnswerMeta::default();
         let mut len = 0;
         for VisibleCatalog { dc, state, .. } in home.into_iter().chain(remote) {
@@ -166,8 +174,10 @@ impl Failover {
                 meta.last_contact = meta.last_contact.max(mirror_age(&mirror));
             }
         }
+
         // Regular expressions are slow however short the answer is, so they count as the highest cost.
         let len = if filter::has_patterns(&request.selection.filter) { usize::MAX } else { len };
+
         let client = Arc::clone(&catalog.home.authorizer);
         let request = request.clone();
         let encode = move || {
@@ -190,7 +200,10 @@ fn visible_catalog(
     dc: &Datacenter,
     access: &RequestAccess,
 ) -> Result<VisibleCatalog, RpcError> {
-    let state = view.datacenter(dc).and_then(|it| it.state.clone()).ok_or_else(|| no_mirror(dc))?;
+    let state = view
+        .datacenter(dc)
+        .and_then(|datacenter| datacenter.state.clone())
+        .ok_or_else(|| no_mirror(dc))?;
     Ok(VisibleCatalog { dc: dc.clone(), state, authorizer: access.in_datacenter(dc)? })
 }
 

@@ -71,6 +71,7 @@ impl Failover {
             };
             Ok((index == blocking.index).then(|| this.watch_decision(key, cached.as_deref())))
         };
+
         let until = self.wait_end(blocking);
         // Clients repeat their queries at once. The queries that still lack their new answers go first.
         self.local.queries.woken().give_way().await;
@@ -117,6 +118,7 @@ impl Failover {
         for (dc, part) in cached.into_iter().flat_map(CachedDecision::catalog_parts) {
             self.watch_catalog(&mut watcher, dc, part.clone());
         }
+
         let mut states = self.states();
         let is_current = match (cached, &key.subject) {
             (Some(cached), _) => self.is_current(cached, &mut states, key),

@@ -72,6 +72,7 @@ pub(super) fn portions(
     seed: u32,
 ) -> Vec<Option<InstancePortion>> {
     let numbers = numbers(targets, balancing, seed);
+
     // Find the largest share of a single instance. It gets the highest weight, and all other weights scale
     // with it.
     let heaviest = |((share, count), number): (&(f64, InstanceCount), &usize)| {
@@ -81,6 +82,7 @@ pub(super) fn portions(
     let heaviest = targets.iter().zip(&numbers).map(heaviest).fold(0.0, f64::max);
     let weight_max = if balancing == Balancing::Weights { FINE_WEIGHT_MAX } else { WEIGHT_MAX };
     let unit = if format == AnswerFormat::Records { SRV_UNIT } else { 1 };
+
     let portion = |((share, count), number): (&(f64, InstanceCount), usize)| {
         let sum = (weight_max * share / heaviest).round() as u32;
         (number > 0).then_some(InstancePortion {
@@ -99,10 +101,12 @@ fn numbers(targets: &[(f64, InstanceCount)], balancing: Balancing, seed: u32) ->
     let longest = targets.iter().map(|(share, count)| count.healthy as f64 / share);
     let longest = (longest.reduce(f64::min).unwrap_or(1.0) + EPSILON).floor();
     let even_len = even_len(targets, longest as usize) as f64;
+
     // Lay the shares end to end from an offset between 0 and 1 that depends on the agent. Each target gets
     // one instance for each whole number that it crosses, so rounding evens out over the agents.
     let mut position = f64::from((mix(seed.into()) >> 32) as u32) / 2_f64.powi(32);
     position = position.clamp(2.0 * EPSILON * even_len, 1.0 - 2.0 * EPSILON * even_len);
+
     let number = |(share, count): &(f64, InstanceCount)| {
         let start = position;
         position += share * even_len;

@@ -65,14 +65,14 @@ impl<'a> Targets<'a> {
         subject: &FailoverSubject,
     ) -> Self {
         let service = subject.as_service();
-        let scope = service.map(|it| scope::of(it, view.rules())).unwrap_or_default();
+        let scope = service.map(|lookup| scope::of(lookup, view.rules())).unwrap_or_default();
         Self {
             view,
             plan,
             scope_name: scope::describe(&scope),
             scope,
-            record: service.and_then(|it| view.failover(&it.name)),
-            sizes: service.and_then(|it| view.sizes(&it.name)),
+            record: service.and_then(|lookup| view.failover(&lookup.name)),
+            sizes: service.and_then(|lookup| view.sizes(&lookup.name)),
         }
     }
 
@@ -98,9 +98,9 @@ impl<'a> Targets<'a> {
     /// Returns whether the requested instances answer although their checks fail ([`super::check_limit`]). A drain
     /// overrides that: the checks in a drained datacenter fail because its instances are stopped.
     pub(crate) fn ignores_checks(&self, Candidate { target, status, .. }: &Candidate) -> bool {
-        self.record
-            .is_some_and(|it| it.ignores_checks && it.target == target.name(self.view.home()))
-            && status.reachable
+        self.record.is_some_and(|record| {
+            record.ignores_checks && record.target == target.name(self.view.home())
+        }) && status.reachable
             && status.drained == 0
             && status.count.healthy + status.count.failing > 0
     }
@@ -117,8 +117,9 @@ impl<'a> Targets<'a> {
         let health = view.health(dc);
         let mirror = view.mirror_state(dc);
         let limit = view.caller_limit(dc, &target.service);
-        let errors =
-            limit.and_then(|it| it.errors).filter(|_| policy.on_errors == ErrorResponse::Move);
+        let errors = limit
+            .and_then(|limit| limit.errors)
+            .filter(|_| policy.on_errors == ErrorResponse::Move);
         let status = TargetStatus {
             count,
             unselected,
@@ -139,13 +140,14 @@ impl<'a> Targets<'a> {
                     )
                 ),
             is_blocked: limit
-                .and_then(|it| it.path.as_ref())
+                .and_then(|limit| limit.path.as_ref())
                 .is_some_and(PathFailure::is_confirmed),
             errors: errors.map(|errors| errors.percent),
             drained: view.drained_percent(dc, &target.service),
             weight: policy.mode.weights().and_then(|weights| weights.get(dc)).copied().unwrap_or(0),
             stored: stored.as_ref().map(|stored| stored.percent),
         };
+
         let is_declared = self.declared_size(target).is_some();
         Ok(Candidate { target: target.clone(), name, status, stored, size, is_declared })
     }
@@ -191,8 +193,9 @@ impl<'a> Targets<'a> {
         count: InstanceCount,
     ) -> Result<Option<StoredCeiling>, RpcError> {
         let Some(record) = self.record else { return Ok(None) };
+
         if self.scope_name.is_empty()
-            || self.sizes.is_some_and(|it| it.scopes.contains(&self.scope))
+            || self.sizes.is_some_and(|sizes| sizes.scopes.contains(&self.scope))
         {
             return Ok(stored_ceiling(record, name, count));
         }
@@ -204,7 +207,8 @@ impl<'a> Targets<'a> {
         let all = self.view.count(whole.datacenter(self.view), &whole.count_lookup(None))?;
         let is_unaffected = count.healthy == count.total && all.healthy < all.total;
         let of_whole = stored_ceiling(record, &whole.name(self.view.home()), all);
-        let has_left = |it: &StoredCeiling| it.percent == 0 || it.phase == ReturnPhase::Rising;
+        let has_left =
+            |stored: &StoredCeiling| stored.percent == 0 || stored.phase == ReturnPhase::Rising;
         let inherited = of_whole.filter(|stored| has_left(stored) && !is_unaffected);
         Ok(inherited.map(|stored| StoredCeiling { target: name.clone(), normal: 0, ..stored }))
     }

@@ -188,6 +188,7 @@ impl Ceiling {
             _ if is_proportional => target.health(policy),
             _ => 1.0,
         };
+
         Self {
             drain: 1.0 - f64::from(target.drained) / 100.0,
             reach: f64::from(target.reachable),
@@ -245,6 +246,7 @@ impl Ceiling {
 pub fn ceilings(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<Ceiling> {
     let mut ceilings = Vec::from_iter(targets.iter().map(|target| Ceiling::of(policy, target)));
     let own = ceilings.clone();
+
     let still_answers = |target: &TargetStatus| target.is_degraded || target.errors.is_some();
     for (at, target) in targets.iter().enumerate().filter(|(_, target)| still_answers(target)) {
         let others = targets.iter().zip(&own).enumerate().filter(|(other, _)| *other != at);
@@ -257,6 +259,7 @@ pub fn ceilings(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<Ceilin
             ceilings[at].degraded = not_carried;
         }
     }
+
     if policy.mode == FailoverMode::ByCapacity && ceilings[0].instances > 0.0 {
         // Small substitutes must not get more lookups for their weight than the instances that are left.
         let others = targets[1..].iter().map(TargetStatus::capacity).sum::<u64>() as f64;
@@ -275,12 +278,14 @@ fn carried<'a>(
     let receivers = others.filter(|(_, ceiling)| ceiling.value() > 0.0).map(|(target, ceiling)| {
         (target.count.healthy_weight, ceiling.value() == 1.0 && !target.is_degraded)
     });
+
     if policy.mode == FailoverMode::ByCapacity {
         return receivers
             .filter(|(_, accepts_all)| *accepts_all)
             .map(|(capacity, _)| capacity)
             .sum();
     }
+
     // The lookups pass through the targets in order, up to the first that accepts all. Each of these gets
     // some, so the smallest one sets the limit.
     let mut smallest = u64::MAX;

@@ -30,7 +30,9 @@ pub(crate) fn ignoring_checks(
     let has_begun = known.is_some_and(|known| known.ignores_checks);
     let is_failing = failing > 0 && (has_begun || 2 * failing >= normal);
 
-    let can_answer = |it: &Candidate| it.status.is_sufficient(policy) && !it.status.is_blocked;
+    let can_answer = |candidate: &Candidate| {
+        candidate.status.is_sufficient(policy) && !candidate.status.is_blocked
+    };
     let is_last_resort = status.drained == 0 && !candidates.iter().any(can_answer);
     let applies = is_failing && is_last_resort && failing_percent() > usize::from(max);
     applies.then(|| ServiceFailover {

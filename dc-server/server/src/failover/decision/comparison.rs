@@ -58,6 +58,7 @@ impl Comparison<'_> {
             if target.stored.is_none() || !target.is_usable() || (is_complete && !has_collapse) {
                 continue;
             }
+
             // Compare the two ends of the return, so that the result does not change with its steps.
             let with_ceiling = |stored| {
                 let mut targets = targets.to_vec();
@@ -67,6 +68,7 @@ impl Comparison<'_> {
             let Some(overload) = overloads(with_ceiling(Some(0)), with_ceiling(None)) else {
                 continue;
             };
+
             targets[at].is_urgent = targets[overload.target].has_collapsed();
             if !is_complete {
                 targets[at].exemption = Exemption::ReturnHealthy;
@@ -95,7 +97,7 @@ impl Comparison<'_> {
     /// Returns the overload that remains although the simplest rule would avoid it.
     pub(crate) fn present_overload(self, targets: &[TargetStatus]) -> Option<HighestLoad> {
         let mut simplest = self.other_demand(targets, |_| true);
-        let first = targets.iter().position(|it| it.is_usable() && !it.is_blocked)?;
+        let first = targets.iter().position(|target| target.is_usable() && !target.is_blocked)?;
         simplest[first] += own_demand(targets);
         // The same orders hold back the callers of the other datacenters.
         let accepts = |target: &TargetStatus| Ceiling::of(self.policy, target).value() > 0.0;

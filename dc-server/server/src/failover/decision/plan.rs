@@ -152,12 +152,14 @@ pub fn plan(
 ) -> FailoverPlan {
     let (requested, resolver) = start.resolve(entries);
     let local = target(home, &requested, resolver);
+
     // The service `consul` never fails over: the servers of other datacenters have other keys, locks and
     // sessions.
     if requested.service.eq_ignore_ascii_case(CONSUL_SERVICE) {
         return FailoverPlan::new(FailoverPolicy::default(), local, []);
     }
-    let failover = resolver.and_then(|it| it.failover(requested.subset.as_deref()));
+
+    let failover = resolver.and_then(|resolver| resolver.failover(requested.subset.as_deref()));
     if let Some(failover) = failover {
         let others = failover.targets.iter().map(|other| {
             let (step, resolver) = requested.follow(other).resolve(entries);
@@ -166,8 +168,10 @@ pub fn plan(
         let mut policy = failover.policy.clone();
         // `NormalSize` in the failover section `*` only applies to the default subset.
         let shares_section = |resolver: &ServiceResolver| {
-            let other =
-                requested.subset.as_ref().filter(|it| resolver.default_subset.as_ref() != Some(it));
+            let other = requested
+                .subset
+                .as_ref()
+                .filter(|subset| resolver.default_subset.as_ref() != Some(subset));
             other.is_some_and(|subset| !resolver.has_own_failover(subset))
         };
         if resolver.is_some_and(shares_section) {
@@ -175,8 +179,9 @@ pub fn plan(
         }
         return FailoverPlan::new(policy, local, others);
     }
+
     let policy = default.cloned().unwrap_or_default();
-    let dcs = match (default.map(|it| &it.to), &local.dc) {
+    let dcs = match (default.map(|policy| &policy.to), &local.dc) {
         // There is no default policy, or a resolver redirects to a remote datacenter on purpose, which the
         // default policy must not override.
         (None, _) | (_, Some(_)) => Vec::new(),
@@ -186,6 +191,7 @@ pub fn plan(
             [home.clone()].into_iter().chain(nearest(*limit)).collect()
         }
     };
+
     let in_datacenter =
         |dc| FailoverTarget { dc: Some(dc).filter(|dc| dc != home), ..local.clone() };
     FailoverPlan::new(policy, local.clone(), dcs.into_iter().map(in_datacenter))

@@ -17,11 +17,12 @@ pub(crate) fn stored_ceiling(
     count: InstanceCount,
 ) -> Option<StoredCeiling> {
     if !record.ceilings.is_empty() || record.ignores_checks {
-        return record.ceilings.iter().find(|it| it.target == *name).cloned();
+        return record.ceilings.iter().find(|stored| stored.target == *name).cloned();
     }
+
     let (_, instances) =
         record.left.iter().find(|(left, _)| *left == *name && *left != record.target)?;
-    let returning = record.returning.as_ref().filter(|it| it.target == *name);
+    let returning = record.returning.as_ref().filter(|returning| returning.target == *name);
     Some(StoredCeiling {
         target: name.clone(),
         percent: returning.map_or(0, |returning| returning.percent.min(99)),
@@ -42,22 +43,30 @@ pub(crate) fn with_ceilings(
     // 0.4 calculate the shares of a partial failure by themselves.
     let is_rising = |stored: &StoredCeiling| stored.phase == ReturnPhase::Rising;
     let of_service = ceilings.iter().filter(|stored| scope_of(&stored.target).is_empty());
-    let left = Vec::from_iter(of_service.filter(|it| it.percent == 0 || is_rising(it)));
-    let has_left = |candidate: &Candidate| left.iter().any(|it| it.target == candidate.name);
-    let answering =
-        candidates.iter().zip(shares).find(|(it, share)| **share > 0.0 && !has_left(it));
+    let left = Vec::from_iter(of_service.filter(|stored| stored.percent == 0 || is_rising(stored)));
+
+    let has_left =
+        |candidate: &Candidate| left.iter().any(|stored| stored.target == candidate.name);
+    let answering = candidates
+        .iter()
+        .zip(shares)
+        .find(|(candidate, share)| **share > 0.0 && !has_left(candidate));
+
     let instances = |stored: &&StoredCeiling| {
-        let candidate = candidates.iter().find(|it| it.name == stored.target);
-        let mean = candidate.map_or(1.0, |it| mean_weight(it.status.count));
+        let candidate = candidates.iter().find(|candidate| candidate.name == stored.target);
+        let mean = candidate.map_or(1.0, |candidate| mean_weight(candidate.status.count));
         (stored.target.clone(), (stored.normal as f64 / mean).round() as u32)
     };
-    let returning = left.iter().find(|it| is_rising(it));
+
+    let returning = left.iter().find(|stored| is_rising(stored));
     let record = ServiceFailover {
         target: answering.map_or(&candidates[0], |(candidate, _)| candidate).name.clone(),
-        returning: returning
-            .map(|it| ReturningLookups { target: it.target.clone(), percent: it.percent }),
+        returning: returning.map(|stored| ReturningLookups {
+            target: stored.target.clone(),
+            percent: stored.percent,
+        }),
         left: left.iter().map(instances).collect(),
-        may_return: ceilings.iter().all(|it| it.phase != ReturnPhase::Waiting),
+        may_return: ceilings.iter().all(|stored| stored.phase != ReturnPhase::Waiting),
         ..ServiceFailover::default()
     };
     (!ceilings.is_empty()).then_some(ServiceFailover { ceilings, ..record })

@@ -33,18 +33,21 @@ const LAST_RESORTS: [fn(Ceiling) -> Ceiling; 3] = [
 /// healthy instance. `targets[0]` is the requested target.
 pub(crate) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f64> {
     let is_blocked = |target: &TargetStatus| target.is_blocked;
-    if targets.iter().any(is_blocked) && targets.iter().filter(|it| it.is_usable()).all(is_blocked)
+    if targets.iter().any(is_blocked)
+        && targets.iter().filter(|target| target.is_usable()).all(is_blocked)
     {
         let unblocked = targets.iter().map(|target| TargetStatus { is_blocked: false, ..*target });
         return divide(policy, &Vec::from_iter(unblocked));
     }
 
     let own = ceilings(policy, targets);
-    let applies = |relax: &fn(Ceiling) -> Ceiling| own.iter().any(|it| relax(*it).value() > 0.0);
+    let applies =
+        |relax: &fn(Ceiling) -> Ceiling| own.iter().any(|ceiling| relax(*ceiling).value() > 0.0);
     let relax = LAST_RESORTS.into_iter().find(applies).unwrap_or(LAST_RESORTS[0]);
     let accepts = Vec::from_iter(own.iter().map(|ceiling| relax(*ceiling).value()));
+
     let mut division = Division { shares: vec![0.0; targets.len()], rest: 1.0 };
-    let is_overruled = targets.iter().any(|it| it.exemption == Exemption::MissingInstances);
+    let is_overruled = targets.iter().any(|target| target.exemption == Exemption::MissingInstances);
     division.add(&match policy.mode {
         FailoverMode::ByCapacity if is_overruled => in_order(targets, &accepts),
         FailoverMode::InOrder | FailoverMode::Weights(_) => in_order(targets, &accepts),
@@ -139,6 +142,7 @@ fn by_capacity(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
     // ones.
     others.sort_by_key(|at| std::cmp::Reverse(targets[*at].capacity()));
     let mut capacity: f64 = others.iter().copied().map(usable).sum();
+
     let mut shares = vec![0.0; targets.len()];
     shares[0] = accepts[0];
     let mut rest = 1.0;

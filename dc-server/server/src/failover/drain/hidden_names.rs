@@ -11,9 +11,11 @@ pub(super) fn hide_in_drain(drain: &mut DatacenterDrain, access: &RequestAccess)
     if sees_all_services(access.here()) {
         return;
     }
+
     let DatacenterDrain { datacenter: dc, services, suspended, overrides, accepted, .. } = drain;
     let is_hidden = |service: &str| !access.may_read_service(dc, service);
-    services.iter_mut().chain(suspended).filter(|it| is_hidden(it)).for_each(hide);
+    services.iter_mut().chain(suspended).filter(|service| is_hidden(service)).for_each(hide);
+
     let hide_subject = |finding: &mut String| {
         let Some((rule, _)) = finding.split_once(':').filter(|(_, subject)| is_hidden(subject))
         else {
@@ -28,6 +30,7 @@ pub(super) fn hide_in_drain(drain: &mut DatacenterDrain, access: &RequestAccess)
             hide(&mut accepted.reason);
         }
     }
+
     hide(&mut drain.paused);
     if let Some(practice) = &mut drain.practice {
         practice.checks.iter_mut().for_each(hide);

@@ -17,9 +17,11 @@ impl Failover {
             LookupSubject::Query(_) => {}
             _ => return,
         }
+
         if !self.local.view.load().drains().all().any(DatacenterDrain::is_active) {
             return;
         }
+
         let home = std::slice::from_ref(self.home());
         let served = if answer.meta.served.is_empty() { home } else { &answer.meta.served };
         served.iter().for_each(|dc| self.usage.record_answer(dc));

@@ -32,8 +32,9 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
     let is_drained = |name: &str| {
         services.is_empty() || services.iter().any(|service| is_same_name(service, name))
     };
+
     let mut objections: Vec<Finding> = Vec::new();
-    for mut finding in findings(facts).into_iter().filter(|it| it.accepted.is_none()) {
+    for mut finding in findings(facts).into_iter().filter(|finding| finding.accepted.is_none()) {
         let forbids = match finding.rule {
             ReadinessRule::Nowhere | ReadinessRule::Unconfirmed | ReadinessRule::Path => {
                 is_drained(&finding.subject)
@@ -53,6 +54,7 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
             ReadinessRule::Majority => services.is_empty() && finding.answer != Readiness::Yes,
             ReadinessRule::Dependency | ReadinessRule::Certificate | ReadinessRule::Expiry => false,
         };
+
         if finding.rule == ReadinessRule::Primary {
             "is the primary datacenter. Configuration entries and global ACLs cannot change while it is \
              switched off: promote another datacenter first (causeway federation promote)"
@@ -62,9 +64,11 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
             objections.push(finding);
         }
     }
+
     let rule = ReadinessRule::Nowhere;
     for (service, caller) in facts.failover.callers() {
-        let is_known = objections.iter().any(|it| it.rule == rule && it.subject == *service);
+        let is_known =
+            objections.iter().any(|known| known.rule == rule && known.subject == *service);
         let is_exempt = is_internal_service(service)
             || !is_drained(service)
             || is_accepted(&facts.accepted, rule, service).is_some();
@@ -73,6 +77,7 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
             objections.push(Finding::new(Readiness::No, rule, service, &text));
         }
     }
+
     objections
 }
 
@@ -130,17 +135,24 @@ impl ObjectionWatch {
     pub fn update(&mut self, drain: &DatacenterDrain, mut found: Vec<Finding>) {
         let is_capacity = |finding: &Finding| finding.rule == ReadinessRule::Capacity;
         if self.last.is_none() && !drain.paused_by_rule {
-            self.accepted
-                .extend(found.iter().filter(|it| is_capacity(it)).map(|it| it.subject.clone()));
+            self.accepted.extend(
+                found
+                    .iter()
+                    .filter(|finding| is_capacity(finding))
+                    .map(|finding| finding.subject.clone()),
+            );
         }
         found.retain(|finding| !(is_capacity(finding) && self.accepted.contains(&finding.subject)));
-        let name = |it: &Finding| format!("rule {}: {}: ", it.rule.as_str(), it.subject);
+
+        let name =
+            |finding: &Finding| format!("rule {}: {}: ", finding.rule.as_str(), finding.subject);
         let last = Vec::from_iter(self.last.iter().flatten().map(name));
         let mut repeated = found.iter().filter(|finding| last.contains(&name(finding)));
         let harm = repeated
             .clone()
-            .find(|it| matches!(it.rule, ReadinessRule::Path | ReadinessRule::Errors));
+            .find(|finding| matches!(finding.rule, ReadinessRule::Path | ReadinessRule::Errors));
         self.harm = harm.map(|finding| name(finding) + &finding.text);
+
         match harm.or(repeated.next()) {
             // Keep the stored text for the same objection. Its figures may change with each check, and each
             // new text would be a write.
@@ -151,6 +163,7 @@ impl ObjectionWatch {
             None if found.is_empty() => self.result = RuleCheck::Passed,
             None => {}
         }
+
         self.last = Some(found);
     }
 }

@@ -74,6 +74,7 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
     if !drain.is_active() {
         return None;
     }
+
     let has_expired = drain.expires_ms.is_some_and(|end| now_ms >= end);
     if facts.is_removed || (facts.is_gone && has_expired) {
         return Some(DatacenterDrain {
@@ -82,6 +83,7 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
             ..stepped(drain, now_ms)
         });
     }
+
     let is_practising = drain.practice.is_some() && drain.state != DrainState::Returning;
     if let Some((outcome, reason)) = facts.interruption(&drain.datacenter).filter(|_| is_practising)
     {
@@ -89,16 +91,19 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
             end_practice(stepped(drain, now_ms), outcome, reason, facts.catalog_index, now_ms);
         return Some(DatacenterDrain { state: DrainState::Returned, share: 0, ..ended });
     }
+
     if facts.is_interrupted && drain.state != DrainState::Returning {
         return None;
     }
     if let Some(suspended) = suspend(drain, facts, now_ms) {
         return Some(suspended);
     }
+
     // The last step may have been taken by a datacenter with a fast clock. The absolute difference keeps such
     // a time in the future from delaying the next step for long.
     let interval_ms = drain.over_ms * u64::from(STEP_PERCENT) / 100;
     let is_due = now_ms.abs_diff(drain.stepped_ms) >= interval_ms;
+
     match drain.state {
         DrainState::Planned | DrainState::Draining | DrainState::Drained if has_expired => {
             let next = stepped(drain, now_ms);
@@ -139,9 +144,10 @@ fn step(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> DatacenterD
     let next = stepped(drain, now_ms);
     let is_overridden = has_overridden(drain, ReadinessRule::Datacenter);
     let emergency = facts.emergency.as_ref().filter(|_| !is_overridden);
-    if let Some(reason) = emergency.or(facts.shortages.first().map(|it| &it.text)) {
+    if let Some(reason) = emergency.or(facts.shortages.first().map(|shortage| &shortage.text)) {
         return DatacenterDrain { paused: reason.clone(), ..next };
     }
+
     let share = if drain.over_ms == 0 { 100 } else { (drain.share + STEP_PERCENT).min(100) };
     let state = if share == 100 { DrainState::Drained } else { DrainState::Draining };
     DatacenterDrain { state, share, ..next }
@@ -181,13 +187,16 @@ pub fn waits_for_instances(drain: &DatacenterDrain) -> bool {
 /// datacenter again. If their names do not fit into the record, all lookups move back. Returns
 /// `None` if there are no new such services, no lookups have moved, or the drain is returning.
 fn suspend(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<DatacenterDrain> {
-    let is_new = |it: &&Shortage| it.is_collapse && !drain.is_suspended(&it.service);
+    let is_new =
+        |shortage: &&Shortage| shortage.is_collapse && !drain.is_suspended(&shortage.service);
     let collapsed = || facts.shortages.iter().filter(is_new);
     let first =
         collapsed().next().filter(|_| drain.share > 0 && drain.state != DrainState::Returning)?;
+
     let paused = format!("{}; its lookups use {} again", first.text, drain.datacenter);
     let mut next = DatacenterDrain { paused, ..stepped(drain, now_ms) };
-    next.suspended.extend(collapsed().map(|it| it.service.clone()));
+    next.suspended.extend(collapsed().map(|shortage| shortage.service.clone()));
+
     if !next.is_within_limits() {
         let paused = "instances of many services that take over have failed".to_owned();
         next = DatacenterDrain {
@@ -221,10 +230,13 @@ pub fn apply(
     if let DrainChange::Accept { finding, reason } = change {
         return accept(known, finding, reason.as_deref(), now_ms);
     }
-    let drain =
-        Some(&known).filter(|it| it.is_active()).ok_or_else(|| format!("{dc} is not drained"))?;
+
+    let drain = Some(&known)
+        .filter(|drain| drain.is_active())
+        .ok_or_else(|| format!("{dc} is not drained"))?;
     let version = later(drain.version, now_ms);
     let next = DatacenterDrain { version, by: by.to_owned(), ..stepped(drain, now_ms) };
+
     match change {
         DrainChange::Pause { reason } => {
             let reason = if reason.is_empty() { "requested by an operator" } else { reason };
@@ -236,12 +248,14 @@ pub fn apply(
             if is_returning && drain.practice.is_some() {
                 return Err(format!("the practice of {dc} has ended: start another one"));
             }
+
             let end = drain.expires_ms.or(is_returning.then_some(now_ms));
             let end = end.ok_or_else(|| format!("the drain of {dc} does not expire"))?;
             let end = end.max(now_ms).saturating_add(millis(*by));
             if !has_overridden(drain, ReadinessRule::Expiry) {
                 check_expiry(Some(Duration::from_millis(end - now_ms)))?;
             }
+
             Ok(DatacenterDrain {
                 state: if is_returning { DrainState::Draining } else { drain.state },
                 expires_ms: Some(end),
@@ -285,6 +299,7 @@ fn start(
             "{dc} is already {state}: let its lookups return first (causeway federation return {dc})"
         ));
     }
+
     let services: Vec<String> = services.iter().map(|name| name.to_lowercase()).collect();
     let is_same =
         services.iter().collect::<BTreeSet<_>>() == known.services.iter().collect::<BTreeSet<_>>();
@@ -295,6 +310,7 @@ fn start(
             known.share
         ));
     }
+
     let drain = DatacenterDrain {
         version: later(known.version, now_ms),
         state: match known.share {
@@ -319,6 +335,7 @@ fn start(
         }),
         ..known
     };
+
     if drain.is_within_limits() {
         Ok(drain)
     } else {
@@ -347,20 +364,24 @@ fn accept(
                 .to_owned(),
         );
     };
+
     let count = drain.accepted.len();
-    drain.accepted.retain(|it| it.finding != finding);
+    drain.accepted.retain(|accepted| accepted.finding != finding);
     match reason {
         Some("") => return Err("say why the finding is accepted: set -reason".to_owned()),
         Some(reason) => drain.accepted.push(AcceptedFinding { finding, reason: reason.to_owned() }),
         None if count == drain.accepted.len() => return Err(format!("{finding} is not accepted")),
         None => {}
     }
+
     // Accepted findings may only fill half of the record's text, because a drain needs room in the same
     // record.
-    let len: usize = drain.accepted.iter().map(|it| it.finding.len() + it.reason.len()).sum();
+    let len: usize =
+        drain.accepted.iter().map(|accepted| accepted.finding.len() + accepted.reason.len()).sum();
     if reason.is_some() && (len > TEXT_LEN_MAX / 2 || !drain.is_within_limits()) {
         return Err("too many accepted findings: shorten their reasons, or undo some".to_owned());
     }
+
     Ok(DatacenterDrain { version: later(drain.version, now_ms), ..drain })
 }
 
@@ -443,9 +464,10 @@ impl DrainFacts {
         let emergency =
             self.emergency.clone().or(self.is_lost.then(|| format!("{dc} is really lost")));
         let stranded =
-            self.stranded_lookup.as_ref().map(|it| format!("{it} would have no instances"));
-        let shortage = self.shortages.first().map(|it| it.text.clone());
+            self.stranded_lookup.as_ref().map(|lookup| format!("{lookup} would have no instances"));
+        let shortage = self.shortages.first().map(|shortage| shortage.text.clone());
         let failure = self.failed_check.clone().or(self.harm.clone()).or(shortage).or(stranded);
+
         let interrupted = emergency.map(|reason| (PracticeOutcome::Interrupted, reason));
         let refused = match &self.rules {
             RuleCheck::Refused(reason) => Some((PracticeOutcome::Interrupted, reason.clone())),

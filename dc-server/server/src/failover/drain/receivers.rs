@@ -59,8 +59,10 @@ impl ReceiverWatch {
             if has_collapsed(&caller.answers, &drain.datacenter) {
                 self.collapsed.insert(fold(service));
             }
-            let moved = caller.answers.drained.iter().filter(|it| it.reason == Reason::Drained);
-            for group in moved.flat_map(|it| &it.instances) {
+
+            let moved =
+                caller.answers.drained.iter().filter(|drained| drained.reason == Reason::Drained);
+            for group in moved.flat_map(|drained| &drained.instances) {
                 if drain.selects(service) && !is_internal_service(service) {
                     let receivers = self.receivers.entry(fold(&group.service)).or_default();
                     receivers.insert(group.datacenter.clone());
@@ -79,6 +81,7 @@ impl ReceiverWatch {
     ) -> Vec<Shortage> {
         let before = std::mem::take(&mut self.expected);
         self.expected.reserve(before.len());
+
         let mut sums: HashMap<&FoldedKey, (usize, usize), RandomState> = HashMap::default();
         for (service, dc, count) in counts {
             let key = (service.clone(), dc.clone());
@@ -88,7 +91,9 @@ impl ReceiverWatch {
             self.expected.insert(key, Expected { highest, registered });
 
             let (healthy_sum, expected_sum) = sums.entry(service).or_default();
-            if dc != drained && self.receivers.get(service).is_some_and(|it| it.contains(dc)) {
+            if dc != drained
+                && self.receivers.get(service).is_some_and(|receivers| receivers.contains(dc))
+            {
                 *healthy_sum += count.healthy;
                 // The normal size decides whether deregistered instances are missing.
                 *expected_sum +=
@@ -115,8 +120,10 @@ impl ReceiverWatch {
 }
 
 fn has_collapsed(answers: &Answers, drained: &Datacenter) -> bool {
-    let Some(overload) = answers.overload.as_ref().filter(|it| !it.avoided) else { return false };
-    let mut receivers = answers.sizes.iter().filter(|it| it.datacenter == overload.datacenter);
+    let Some(overload) = answers.overload.as_ref().filter(|overload| !overload.avoided) else {
+        return false;
+    };
+    let mut receivers = answers.sizes.iter().filter(|size| size.datacenter == overload.datacenter);
     answers.has_left(drained) && receivers.any(|size| 2 * size.healthy < size.normal)
 }
 

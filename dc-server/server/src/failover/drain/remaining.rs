@@ -25,6 +25,7 @@ pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<Remain
     let stays = report.callers().filter(|(service, caller)| {
         caller.answers.uses(dc.as_str()) && drain.selects(service) && !is_internal_service(service)
     });
+
     let lookups = stays.map(|(service, caller)| {
         let drained = caller.answers.drained.as_ref();
         let can_move = drained
@@ -46,6 +47,7 @@ pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<Remain
             would_fail: caller.datacenter != *dc && caller.answers.would_fail(),
         }
     });
+
     let mut lookups: Vec<RemainingLookup> = lookups.collect();
     lookups.sort_by_key(|lookup| lookup.accepted);
     lookups
@@ -80,7 +82,8 @@ pub fn leaders_in_site(
 ) -> Vec<Datacenter> {
     let site = &drain.datacenter;
     let leads = |dc: &&StretchedDatacenter| {
-        dc.name != *site && dc.layout.as_ref().is_some_and(|it| it.leader_site() == Some(site))
+        dc.name != *site
+            && dc.layout.as_ref().is_some_and(|layout| layout.leader_site() == Some(site))
     };
     stretched
         .iter()
@@ -113,11 +116,13 @@ pub fn instances_obstacle(drain: &DatacenterDrain, report: &FailoverReport) -> O
             && !is_internal_service(service)
             && pending.is_some_and(|pending| pending.incomplete.contains(dc))
     });
+
     let incomplete = incomplete.map(|(service, _)| service);
     let shortage =
         incomplete.map(|service| format!("{service} has too few healthy instances in {dc}"));
-    shortage
-        .or_else(|| report.missing().any(|it| it == dc).then(|| format!("{dc} does not answer")))
+    shortage.or_else(|| {
+        report.missing().any(|missing| missing == dc).then(|| format!("{dc} does not answer"))
+    })
 }
 
 #[cfg(test)]

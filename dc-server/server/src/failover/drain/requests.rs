@@ -71,30 +71,36 @@ impl DrainRequests {
         let federation = self.context.require_federation()?;
         self.forecasts
             .check_datacenters(std::slice::from_ref(dc), &self.context.remote_datacenters())?;
+
         let mut objections = Vec::new();
         let mut is_refused = false;
         let mut is_dry_run = false;
         if let DrainChange::Start(options) = change {
             objections = self.drain_objections(request, dc, options).await?;
-            is_refused = !objections.iter().all(|it| is_overridden(&options.overrides, it));
+            is_refused =
+                !objections.iter().all(|objection| is_overridden(&options.overrides, objection));
             is_dry_run = options.is_dry_run;
         }
+
         let access = self.context.request_access(request, authorizer);
         let overridden = objections.clone();
         hide_in_findings(dc, &mut objections, &access);
         if is_refused {
             return self.context.federation_answer(1, &DrainAnswer { drain: None, objections });
         }
+
         let view = self.failover.view();
         let by = federation.me().name.wan_name(&self.context.home);
         if let DrainChange::Accept { finding, reason: Some(_) } = change {
             check_subject(&finding.to_lowercase(), &view.service_names()).map_err(RpcError::Bad)?;
         }
+
         let known = view.rules().drains().get(dc);
         let index = view.catalog_version(dc);
         let next = progress::apply(dc, known, change, &by, index, self.context.unix_time_ms());
         let mut next = next.map_err(RpcError::Bad)?;
         self.set_check_owners(&mut next);
+
         if !is_dry_run {
             drain::store(&self.context.raft, vec![next.clone()]).await?;
             let (text, details) = describe(&next, change, &overridden);
@@ -103,6 +109,7 @@ impl DrainRequests {
             self.readiness.clear_cache();
             drain::wait_until_spread(federation, &next).await;
         }
+
         let status = self.statuses(request, vec![next], &access).await.pop();
         self.context.federation_answer(1, &DrainAnswer { drain: status, objections })
     }
@@ -119,23 +126,27 @@ impl DrainRequests {
             parse_finding(name)
                 .map_err(|error| RpcError::Bad(format!("cannot override: {error}")))?;
         }
+
         let view = self.failover.view();
         let mut checks = options.practice.iter().flatten();
         if let Some(unknown) = checks.find(|name| view.worst_check(name, None).is_none()) {
             return Err(RpcError::Bad(format!("there is no check {unknown:?}")));
         }
+
         let facts = self.readiness.federation_facts(request).await?;
         let gathered = self.readiness.gather_readiness(request, dc, facts).await?;
         let exists = |name: &String| {
             let mut known = gathered.failover.services.iter();
-            known.any(|it| is_same_name(&it.service, name))
+            known.any(|report| is_same_name(&report.service, name))
         };
         if let Some(unknown) = options.services.iter().find(|name| !exists(name)) {
             return Err(RpcError::Bad(format!("there is no service {unknown:?}")));
         }
+
         let mut found = in_place(|| {
             objections(&self.readiness.readiness_facts(dc, &gathered), &options.services)
         });
+
         let too_early = options.expires.is_some_and(|expires| expires <= options.over);
         let too_early = too_early
             .then(|| "the drain would end before its last step: raise -expires".to_owned());
@@ -172,12 +183,14 @@ impl DrainRequests {
         let request = self.forecasts.forecast_request(Operation::DrainStatus);
         let obstacle = match self.drain_objections(&request, &dc, &options).await {
             Ok(found) => {
-                let first = found.iter().find(|it| !is_overridden(&options.overrides, it));
-                first.map(|it| format!("{}: {}", it.subject, it.text))
+                let first =
+                    found.iter().find(|objection| !is_overridden(&options.overrides, objection));
+                first.map(|objection| format!("{}: {}", objection.subject, objection.text))
             }
             Err(RpcError::Bad(reason)) => Some(reason),
             Err(error) => return Err(error),
         };
+
         let state = self.context.raft.view().load();
         let now_ms = self.context.unix_time_ms();
         let change = DrainChange::Start(options);
@@ -185,6 +198,7 @@ impl DrainRequests {
         let mut next =
             progress::apply(&dc, known, &change, "schedule", 0, now_ms).map_err(RpcError::Bad)?;
         self.set_check_owners(&mut next);
+
         let mut text = "scheduled practice begins";
         let mut details = String::new();
         if let Some(reason) = obstacle {
@@ -197,9 +211,12 @@ impl DrainRequests {
                 reason,
                 started_ms: now_ms,
                 lasted_ms: 0,
-                index: known.and_then(|it| it.practised.as_ref()).map_or(0, |it| it.index),
+                index: known
+                    .and_then(|drain| drain.practised.as_ref())
+                    .map_or(0, |result| result.index),
             });
         }
+
         drain::store(&self.context.raft, vec![next]).await?;
         drain::record(self.context.require_federation()?, &dc, text.to_owned(), &details).await;
         Ok(())
@@ -210,7 +227,8 @@ impl DrainRequests {
     /// already noted. With more than `CHECK_OWNERS_MAX`, notes none, so the checks of all services
     /// count.
     fn set_check_owners(&self, drain: &mut DatacenterDrain) {
-        let is_new = |it: &&mut Practice| it.owners.is_none() && !it.checks.is_empty();
+        let is_new =
+            |practice: &&mut Practice| practice.owners.is_none() && !practice.checks.is_empty();
         let Some(practice) = drain.practice.as_mut().filter(is_new) else { return };
         let view = self.failover.view();
         let checks = practice.checks.iter().flat_map(|name| view.checks_named(name));
@@ -242,6 +260,7 @@ fn describe(
             return ("finding no longer accepted".to_owned(), format!(": {finding}"));
         }
     };
+
     let mut details = String::new();
     for finding in overridden {
         let Finding { rule, subject, text: objection, .. } = finding;

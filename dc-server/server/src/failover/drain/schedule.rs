@@ -82,6 +82,7 @@ impl PracticeWindow {
         let last = day(last)?;
         let count = (last + WEEKDAYS.len() - first) % WEEKDAYS.len() + 1;
         let days = WEEKDAYS.iter().cycle().skip(first).take(count).map(|(_, day)| *day);
+
         let (from, until) = times.trim().split_once('-')?;
         let time = |text| Time::parse(text, format_description!("[hour]:[minute]")).ok();
         let from = time(from)?;
@@ -114,9 +115,9 @@ impl PracticeSchedule {
     ) -> Option<(Datacenter, DrainOptions)> {
         let now = OffsetDateTime::from_unix_timestamp_nanos(i128::from(now_ms) * 1_000_000).ok()?;
         let is_permitted = !self.excluded.contains(&now.date())
-            && (self.windows.is_empty() || self.windows.iter().any(|it| it.contains(now)));
-        let is_over = |it: &DatacenterDrain| {
-            !it.is_active() && now_ms.abs_diff(it.stepped_ms) >= END_SPREADS_MS
+            && (self.windows.is_empty() || self.windows.iter().any(|window| window.contains(now)));
+        let is_over = |drain: &DatacenterDrain| {
+            !drain.is_active() && now_ms.abs_diff(drain.stepped_ms) >= END_SPREADS_MS
         };
         let is_calm = datacenters.len() > 1
             && healthy_for >= CALM_MIN.min(self.interval)
@@ -124,18 +125,20 @@ impl PracticeSchedule {
         if !is_permitted || !is_calm {
             return None;
         }
+
         let last = |dc: &Datacenter| drains.get(dc).and_then(|drain| drain.practised.as_ref());
         let (_, dc) = datacenters
             .iter()
             .map(|dc| (last(dc).map_or(0, |result| result.started_ms), dc))
             .filter(|(started_ms, dc)| {
                 let has_started =
-                    last(dc).is_some_and(|it| it.outcome != PracticeOutcome::NotStarted);
+                    last(dc).is_some_and(|result| result.outcome != PracticeOutcome::NotStarted);
                 let pause =
                     if has_started { self.interval } else { self.interval.min(RETRY_INTERVAL) };
                 u128::from(now_ms.saturating_sub(*started_ms)) >= pause.as_millis()
             })
             .min()?;
+
         let options = DrainOptions {
             expires: Some(self.lasts),
             reason: "scheduled practice".to_owned(),

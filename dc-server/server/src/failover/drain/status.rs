@@ -64,8 +64,10 @@ impl DrainRequests {
         access: &RequestAccess,
     ) -> Vec<DrainStatus> {
         let now_ms = self.context.unix_time_ms();
-        let is_overdue =
-            |it: &DatacenterDrain| it.is_active() && it.expires_ms.is_some_and(|end| now_ms >= end);
+        let is_overdue = |drain: &DatacenterDrain| {
+            drain.is_active() && drain.expires_ms.is_some_and(|end| now_ms >= end)
+        };
+
         let usage = async {
             if drains.iter().any(DatacenterDrain::is_active) {
                 self.usage.remote_usage_by_datacenter(request).await
@@ -80,6 +82,7 @@ impl DrainRequests {
         }));
         let (usage, reports, stretched) =
             tokio::join!(usage, reports, self.context.stretched_datacenters());
+
         let view = self.failover.view();
         let status = |(mut drain, report): (DatacenterDrain, Option<FailoverReport>)| {
             let dc = &drain.datacenter;
@@ -93,6 +96,7 @@ impl DrainRequests {
                     instances().map(|_| format!("a service has too few healthy instances in {dc}"))
                 }
             });
+
             let mut status = usage_status(&drain, &usage);
             status.return_waits_for = obstacle.filter(|_| should_return);
             status.leader_of = leaders_in_site(&drain, &stretched);
@@ -100,6 +104,7 @@ impl DrainRequests {
             hide_in_drain(&mut drain, access);
             status.with_record(drain)
         };
+
         drains.into_iter().zip(reports).map(status).collect()
     }
 }
@@ -108,7 +113,8 @@ impl DrainRequests {
 /// datacenter last answered a lookup, the traffic that proxies send to the drain's services there,
 /// and the datacenters that have not reported their usage.
 fn usage_status(drain: &DatacenterDrain, usage: &UsageByDatacenter) -> DrainStatus {
-    let ages = usage.values().flatten().filter_map(|it| it.answered_ms.get(&drain.datacenter));
+    let ages =
+        usage.values().flatten().filter_map(|report| report.answered_ms.get(&drain.datacenter));
     let unknown = usage.iter().filter(|(_, report)| report.is_err()).map(|(dc, _)| dc.clone());
     let traffic = traffic_to(&drain.datacenter, usage).into_iter();
     let traffic = traffic.filter(|(service, _)| drain.selects(service));
@@ -137,17 +143,22 @@ fn check_drained(
     if drain.state != DrainState::Drained {
         return;
     }
+
     status.remaining = report.map(|report| remaining(drain, report)).unwrap_or_default();
     if !report.is_some_and(|report| is_drained(drain, &status.remaining, report))
         || !status.leader_of.is_empty()
     {
         drain.state = DrainState::Draining;
     }
-    status.unconfirmed = report.is_none_or(|it| unconfirmed_by(drain, it).next().is_some());
-    status.cut_off = report.is_some_and(|it| it.disconnected.contains(&drain.datacenter));
-    status.unknown.extend(report.into_iter().flat_map(|it| unconfirmed_by(drain, it)).cloned());
+
+    status.unconfirmed = report.is_none_or(|report| unconfirmed_by(drain, report).next().is_some());
+    status.cut_off = report.is_some_and(|report| report.disconnected.contains(&drain.datacenter));
+    status
+        .unknown
+        .extend(report.into_iter().flat_map(|report| unconfirmed_by(drain, report)).cloned());
     status.unknown.sort();
     status.unknown.dedup();
+
     status.remaining_count = status.remaining.len();
     status.remaining.truncate(REMAINING_MAX);
     for lookup in &mut status.remaining {

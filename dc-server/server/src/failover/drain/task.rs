@@ -101,12 +101,15 @@ impl DrainCoordinator {
                     metrics.share.remove(label);
                 }
             }
+
             if view.datacenters().iter().any(|dc| dc.health != DatacenterHealth::Healthy) {
                 healthy_since = Instant::now();
             }
+
             let is_leader = self.requests.context.raft.is_leader();
             let is_coordinator = is_leader && coordinator(&view) == Some(view.home());
-            let is_active = |dc: &_| view.rules().drains().get(dc).is_some_and(|it| it.is_active());
+            let is_active =
+                |dc: &_| view.rules().drains().get(dc).is_some_and(|drain| drain.is_active());
             memories.lock().retain(|dc, _| is_coordinator && is_active(dc));
             if is_leader && let Err(error) = self.check(&view, memories, healthy_since).await {
                 warn!(%error, "could not continue the drains of datacenters, retrying");
@@ -126,6 +129,7 @@ impl DrainCoordinator {
         if self.requests.context.raft.check_support(CommandGroup::Failover).is_err() {
             return Ok(());
         }
+
         let drains = view.rules().drains();
         let reported = self.federation.drains();
         let is_new = |drain: &&DatacenterDrain| {
@@ -135,9 +139,11 @@ impl DrainCoordinator {
         if !new.is_empty() {
             return super::store(&self.requests.context.raft, new).await;
         }
+
         if coordinator(view) != Some(view.home()) {
             return Ok(());
         }
+
         let now_ms = self.requests.context.unix_time_ms();
         for drain in drains.all().filter(|drain| drain.is_active()) {
             let next = {
@@ -154,6 +160,7 @@ impl DrainCoordinator {
                 super::store(&self.requests.context.raft, vec![next]).await?;
             }
         }
+
         let names: Vec<Datacenter> = view.datacenters().iter().map(|dc| dc.name.clone()).collect();
         if let Some(schedule) = &self.schedule
             && let Some((dc, options)) =
@@ -176,8 +183,10 @@ impl DrainCoordinator {
         if health_obstacle(dc, health).is_some() {
             memory.has_instances = false;
         }
-        let mut others = view.datacenters().iter().filter(|it| it.name != *dc);
-        let lost = others.find(|it| it.health == DatacenterHealth::Lost);
+
+        let mut others = view.datacenters().iter().filter(|other| other.name != *dc);
+        let lost = others.find(|other| other.health == DatacenterHealth::Lost);
+
         let mut checks = drain
             .practice
             .iter()
@@ -189,6 +198,7 @@ impl DrainCoordinator {
                 Some(CheckStatus::Passing | CheckStatus::Warning) => None,
             }
         });
+
         let counts = view.counts().all().map(|(service, entry)| (service, &entry.dc, entry.count));
         let shortages = memory.receivers.update(dc, counts);
         // After the last step, a shortage has no step left to hold up, so it pauses the drain like a failed
@@ -197,6 +207,7 @@ impl DrainCoordinator {
             Some(shortage) => RuleCheck::Refused(shortage.text.clone()),
             None => memory.objections.result.clone(),
         };
+
         DrainFacts {
             is_healthy: health_obstacle(dc, health).is_none(),
             has_instances: memory.has_instances,
@@ -204,7 +215,7 @@ impl DrainCoordinator {
             is_gone: health == DatacenterHealth::Left && self.requests.failover.knows_federation(),
             is_removed: self.requests.failover.removed_datacenters().contains(dc),
             shortages,
-            emergency: lost.map(|it| format!("{} is lost", it.name)),
+            emergency: lost.map(|other| format!("{} is lost", other.name)),
             is_interrupted: self.is_interrupted(view, dc),
             rules,
             harm: memory.objections.harm.clone(),
@@ -232,6 +243,7 @@ impl DrainCoordinator {
         loop {
             sleep(pause).await;
             let began = Instant::now();
+
             let state = self.requests.context.raft.view().load();
             let followed: Vec<Datacenter> = memories.lock().keys().cloned().collect();
             for drain in followed.iter().filter_map(|dc| state.drains().get(dc)) {
@@ -247,11 +259,13 @@ impl DrainCoordinator {
                         continue;
                     }
                 };
+
                 if let Some((text, details)) = event {
                     info!(%dc, "{text}{details}");
                     super::record(&self.federation, dc, text, &details).await;
                 }
             }
+
             pause = began.elapsed() * FORECAST_PAUSE_FACTOR;
             pause = pause.clamp(FORECAST_PAUSE_MIN, FORECAST_PAUSE_MAX);
         }
@@ -281,6 +295,7 @@ impl DrainCoordinator {
                 (text.to_owned(), "")
             }
         };
+
         let colon = if reason.is_empty() { "" } else { ": " };
         super::record(&self.federation, dc, text, &format!("{colon}{reason}")).await;
     }
@@ -306,14 +321,17 @@ impl DrainMemory {
     ) -> Option<(String, String)> {
         self.receivers.add_receivers(drain, report);
         self.has_instances = instances_obstacle(drain, report).is_none();
+
         let remaining = remaining(drain, report);
-        let open = || remaining.iter().filter(|it| !it.accepted);
-        self.stranded_lookup = open().find(|it| it.would_fail).map(|it| it.name());
+        let open = || remaining.iter().filter(|lookup| !lookup.accepted);
+        self.stranded_lookup = open().find(|lookup| lookup.would_fail).map(|lookup| lookup.name());
+
         if drain.state != DrainState::Drained {
             self.is_reported_drained = None;
             self.last_step_seen = None;
             return None;
         }
+
         let is_spreading =
             self.last_step_seen.get_or_insert_with(Instant::now).elapsed() < STEP_SPREADS;
         let (is_drained, text) = match (open().next(), remaining.len()) {
@@ -323,7 +341,9 @@ impl DrainMemory {
             (None, 0) => (true, "all lookups are answered by other datacenters".to_owned()),
             (None, count) => (true, format!("drained, except for accepted lookups ({count})")),
         };
-        let example = open().next().map(|it| format!(", such as {}: {}", it.name(), it.reason));
+
+        let example =
+            open().next().map(|lookup| format!(", such as {}: {}", lookup.name(), lookup.reason));
         let is_news = self.is_reported_drained.replace(is_drained) != Some(is_drained);
         is_news.then(|| (text, example.unwrap_or_default()))
     }
@@ -333,7 +353,7 @@ impl DrainMemory {
 /// if possible without an active drain. `None` if no datacenter is healthy.
 fn coordinator(view: &FederationView) -> Option<&Datacenter> {
     let is_drained =
-        |dc: &Datacenter| view.rules().drains().get(dc).is_some_and(|it| it.is_active());
+        |dc: &Datacenter| view.rules().drains().get(dc).is_some_and(|drain| drain.is_active());
     let healthy = view.datacenters().iter().filter(|dc| dc.health == DatacenterHealth::Healthy);
     healthy.map(|dc| &dc.name).min_by_key(|dc| (is_drained(dc), *dc))
 }

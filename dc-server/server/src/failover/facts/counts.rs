@@ -103,6 +103,7 @@ impl CountWriter {
         let count = query::count(state, dc, &lookup, view.trust(dc))
             .ok()
             .filter(|count| count.total > 0)?;
+
         let before = self.counts.get(dc, service).filter(|_| count.healthy < count.total);
         let before = before.map(|entry| size::first(entry.count, entry.failed));
         let size = before.and_then(|before| view.follow(before, dc, &lookup, count).ok());
@@ -136,7 +137,8 @@ impl InstanceCounts {
 
     fn set(&mut self, service: &FoldedKey, dc: &Datacenter, entry: Option<CountEntry>) {
         let others = self.services.get(service).into_iter().flat_map(|entries| entries.iter());
-        let mut entries = Vec::from_iter(others.filter(|it| it.dc != *dc).cloned().chain(entry));
+        let mut entries =
+            Vec::from_iter(others.filter(|known| known.dc != *dc).cloned().chain(entry));
         entries.shrink_to_fit();
         if entries.is_empty() {
             self.services.remove(service);

@@ -75,5 +75,5 @@ pub(crate) fn datacenter_of(name: &str) -> &str {
 
 /// Returns whether the filter of a scope has regular expressions. They take too long for the threads that serve requests.
 pub(crate) fn is_slow(scope: &LookupScope) -> bool {
-    scope.filter.as_ref().is_some_and(|it| filter::has_patterns(&it.expression))
+    scope.filter.as_ref().is_some_and(|selection| filter::has_patterns(&selection.expression))
 }

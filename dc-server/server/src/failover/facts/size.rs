@@ -173,7 +173,8 @@ impl SizeTimers {
     /// Returns when the next entry expires; `None` if these timers can be dropped.
     pub(crate) fn next_check(&self) -> Option<Duration> {
         let all = [&self.lost, &self.left, &self.added, &self.just_added];
-        let deadlines = all.into_iter().flat_map(|it| &it.0).map(|(_, deadline)| *deadline);
+        let deadlines =
+            all.into_iter().flat_map(|deadlines| &deadlines.0).map(|(_, deadline)| *deadline);
         deadlines.chain(self.steady_since.map(|since| since + LOST_TIME)).min()
     }
 }

@@ -137,9 +137,9 @@ impl FailoverSubject {
     pub fn text_len(&self) -> usize {
         match self {
             Self::Service(ServiceSubject { name, filter, .. }) => {
-                let texts = filter.iter().flat_map(|it| {
-                    let meta = it.node_meta.iter().flat_map(|(key, value)| [key, value]);
-                    it.tags.iter().chain(meta).chain([&it.expression])
+                let texts = filter.iter().flat_map(|filter| {
+                    let meta = filter.node_meta.iter().flat_map(|(key, value)| [key, value]);
+                    filter.tags.iter().chain(meta).chain([&filter.expression])
                 });
                 texts.chain([name]).map(|text| text.len()).sum()
             }
@@ -151,7 +151,8 @@ impl FailoverSubject {
     /// service, so that it needs a forecast of its own. Standby lookups, which ask who would answer
     /// if the present instances failed, never get one.
     pub fn needs_own_forecast(&self) -> bool {
-        self.as_service().is_none_or(|it| !it.target.standby && *self != Self::service(&it.name))
+        self.as_service()
+            .is_none_or(|lookup| !lookup.target.standby && *self != Self::service(&lookup.name))
     }
 
     /// Returns the index of the last change of any resolver for a service lookup, or of any
@@ -188,6 +189,7 @@ impl fmt::Display for FailoverSubject {
                 return f.write_str(&Vec::from_iter(parts.chain(through(*gateway))).join(", "));
             }
         };
+
         let mut parts: Vec<String> = connect.then(|| "proxies".to_owned()).into_iter().collect();
         parts.extend(target.subset.iter().map(|subset| format!("subset {subset}")));
         parts.extend(target.dc.iter().map(|dc| format!("preferring {dc}")));
@@ -228,6 +230,7 @@ pub fn query_body(
         );
         return Ok([before.as_bytes(), nodes, after.as_bytes()].concat().into());
     }
+
     // Write an `api::catalog::PreparedQueryResult` as a MessagePack map by hand, because `nodes`, the value
     // of its last field, is already encoded. 0x83 and 0x84 begin maps of three and four fields, 0xa1 begins a
     // key of one letter, and 0xc3 is `true`.
@@ -235,6 +238,7 @@ pub fn query_body(
     let ttl = seconds.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
     let service = msgpack::encode(&query.service).map_err(|error| failed(error.to_string()))?;
     let ttl = msgpack::encode(&ttl).map_err(|error| failed(error.to_string()))?;
+
     let (fields, sorted): (&[u8], &[u8]) =
         if sorted { (b"\x84", b"\xa1o\xc3") } else { (b"\x83", b"") };
     let parts: [Cow<'_, [u8]>; 8] = [

@@ -73,6 +73,7 @@ impl FailoverTarget {
         {
             return Cow::Borrowed(request);
         }
+
         let mut lookup = request.clone();
         lookup.selection.target = TargetSelection::default();
         if let LookupSubject::Query(run) = &request.subject {
@@ -82,6 +83,7 @@ impl FailoverTarget {
             lookup.selection = Selection { near, wan, ..self.selection.clone() };
             return Cow::Owned(lookup);
         }
+
         if let LookupSubject::Health { service, passing } = &mut lookup.subject {
             *service = self.service.clone();
             *passing |= is_substitute || self.only_passing;

@@ -115,12 +115,15 @@ impl FederationView {
     /// if there is no mirror of that datacenter. It counts as healthy, even if it is marked as lost. The view
     /// has no stored failovers or limits, because this server does not know what the remote datacenter has stored.
     pub fn for_callers_in(mut self, dc: &Datacenter) -> Option<Self> {
-        let at = self.datacenters.iter().position(|it| it.name == *dc && it.state.is_some())?;
+        let at =
+            self.datacenters.iter().position(|known| known.name == *dc && known.state.is_some())?;
         self.datacenters[..=at].rotate_right(1);
+
         // The datacenter may be marked as lost, but its agent has just sent a request, so its instances may
         // still run.
         self.datacenters[0].health = DatacenterHealth::Healthy;
         self.datacenters[0].mirror = MirrorState::Current;
+
         let observations = Observations {
             limits: CallerLimitTable::default(),
             ..Observations::clone(&self.observations)
@@ -228,7 +231,8 @@ impl FederationView {
     pub fn failed_instances(&self, dc: &Datacenter, service: &FoldedKey) -> Result<u64, RpcError> {
         let whole = FailoverTarget::local(service.clone());
         let stored = self.sizes(service).and_then(|sizes| sizes.get(&whole.name(dc)));
-        let seen = || self.counts().get(dc, service).map(|it| size::first(it.count, it.failed));
+        let seen =
+            || self.counts().get(dc, service).map(|entry| size::first(entry.count, entry.failed));
         let Some(before) = stored.or_else(seen) else { return Ok(0) };
         let lookup = whole.count_lookup(None);
         Ok(self.follow(before, dc, &lookup, self.count(dc, &lookup)?)?.failed)
@@ -257,7 +261,9 @@ impl FederationView {
     fn drain(&self, dc: &Datacenter) -> Option<&DatacenterDrain> {
         let stored = self.rules.drains().get(dc);
         let reported = self.observations.drains.get(dc);
-        reported.filter(|it| stored.is_none_or(|stored| it.supersedes(stored))).or(stored)
+        reported
+            .filter(|reported| stored.is_none_or(|stored| reported.supersedes(stored)))
+            .or(stored)
     }
 
     pub fn default_policy(&self) -> Option<&FailoverPolicy> {
@@ -333,13 +339,14 @@ impl FederationView {
     /// That name is empty for a node check.
     pub fn checks_named(&self, name: &str) -> impl Iterator<Item = (String, CheckStatus)> {
         let states = self.datacenters.iter().filter_map(|dc| dc.state.as_deref());
-        states.flat_map(|it| it.catalog().hosts()).flat_map(move |host| {
+        states.flat_map(|state| state.catalog().hosts()).flat_map(move |host| {
             let named = host
                 .checks()
                 .filter(move |check| *check.value.name == *name || *check.value.id == *name);
             named.map(|check| {
-                let service =
-                    host.instance(&check.value.service_id).map(|it| &it.service().value.name);
+                let service = host
+                    .instance(&check.value.service_id)
+                    .map(|instance| &instance.service().value.name);
                 (service.map(|name| name.to_lowercase()).unwrap_or_default(), check.value.status)
             })
         })

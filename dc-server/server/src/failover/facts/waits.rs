@@ -22,8 +22,9 @@ pub(crate) fn local_waits<'a>(
     home: &'a Datacenter,
 ) -> impl Iterator<Item = (&'a FoldedKey, &'a Text)> {
     state.failovers().all().flat_map(move |(service, record)| {
-        let waiting = record.ceilings.iter().filter(|it| awaits_permission(it));
-        let local = waiting.filter(move |it| scope::datacenter_of(&it.target) == home.as_str());
+        let waiting = record.ceilings.iter().filter(|stored| awaits_permission(stored));
+        let local =
+            waiting.filter(move |stored| scope::datacenter_of(&stored.target) == home.as_str());
         local.map(move |stored| (service, &stored.target))
     })
 }

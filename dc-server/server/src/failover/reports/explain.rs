@@ -56,13 +56,16 @@ impl ForecastRequests {
             let (local, filtered) = self.local_forecast(request, explain, &access).await?;
             return self.explain_answer(&local, filtered);
         }
+
         let (mut report, mut filtered) = self.failover_report(request, explain, &access).await?;
         for dc in self.context.stretched_datacenters().await {
-            let has_no_majority = dc.layout.is_some_and(|it| !it.remaining_without(&report.lost).1);
+            let has_no_majority =
+                dc.layout.is_some_and(|layout| !layout.remaining_without(&report.lost).1);
             if has_no_majority && !report.lost.contains(&dc.name) {
                 report.no_majority.push(dc.name);
             }
         }
+
         filtered &= !authorizer.token().is_anonymous();
         self.explain_answer(&report, filtered)
     }
@@ -83,6 +86,7 @@ impl ForecastRequests {
         let client = access.here().clone();
         let now = failover.start.elapsed();
         let now_ms = self.context.unix_time_ms();
+
         let forecast = move || {
             let mut local =
                 forecast(&failover.view(), explain.service.as_ref(), &used, &explain.lost)?;
@@ -97,6 +101,7 @@ impl ForecastRequests {
             // The anonymous token does not learn that records are hidden.
             Ok((local, has_hidden && !access.here().token().is_anonymous()))
         };
+
         self.context.queries.run(&client, cost, forecast).await
     }
 
@@ -136,6 +141,7 @@ impl ForecastRequests {
         let lost = &explain.lost;
         let others = self.context.remote_datacenters();
         self.check_datacenters(lost, &others)?;
+
         let timeout = GATHER_TIMEOUT + self.forecast_time(explain.service.as_ref());
         let deadline = request.deadline.min(Instant::now() + timeout);
         let explain_local =
@@ -151,6 +157,7 @@ impl ForecastRequests {
             self.local_forecast(request, explain, access),
             self.context.ask_datacenters(&others, request_to)
         );
+
         let (local, mut filtered) = local?;
         let mut callers = vec![local];
         let mut lost = lost.clone();
@@ -175,6 +182,7 @@ impl ForecastRequests {
                 }
             }
         }
+
         let failover = self.failover.clone();
         let access = access.clone();
         let client = access.here().clone();
@@ -195,6 +203,7 @@ impl ForecastRequests {
                 report(&lost, f64::from(overload_percent) / 100.0, &callers, &available, unknown);
             Ok((FailoverReport { no_mirror, silent, disconnected, ..report }, filtered))
         };
+
         self.context.queries.run(&client, self.explain_cost(explain), combine).await
     }
 
@@ -223,8 +232,12 @@ impl ForecastRequests {
     /// have left to be switched off, or all servers that knew them have restarted since.
     pub(crate) fn absent_drained_datacenters(&self) -> Vec<Datacenter> {
         let view = self.failover.view();
-        let drained =
-            view.rules().drains().all().filter(|it| it.is_active()).map(|it| &it.datacenter);
+        let drained = view
+            .rules()
+            .drains()
+            .all()
+            .filter(|drain| drain.is_active())
+            .map(|drain| &drain.datacenter);
         drained.filter(|dc| view.datacenter(dc).is_none()).cloned().collect()
     }
 
@@ -242,6 +255,7 @@ impl ForecastRequests {
             .chain(self.absent_drained_datacenters())
             .collect();
         let Some(unknown) = lost.iter().find(|dc| !known.contains(*dc)) else { return Ok(()) };
+
         if let Some((dc, _)) =
             self.context.sites().iter().find(|(_, sites)| sites.contains(unknown))
         {
@@ -249,6 +263,7 @@ impl ForecastRequests {
                 "{unknown} is a site without a datacenter: `causeway federation ready {dc}` tells whether it can be lost"
             )));
         }
+
         let known: Vec<&str> = known.iter().map(Datacenter::as_str).collect();
         let known = known.join(", ");
         Err(RpcError::Bad(format!("unknown datacenter {unknown}; known datacenters: {known}")))

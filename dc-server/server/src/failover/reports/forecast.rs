@@ -72,7 +72,8 @@ pub fn forecast(
 ) -> Result<DatacenterForecast, RpcError> {
     let changed = (!lost.is_empty()).then(|| (view.assume_lost(lost), view.assume_drained(lost)));
     let views = Views { now: view, changed, lists_all_sizes: service.is_some() };
-    let names = service.map_or_else(|| view.service_names(), |it| BTreeSet::from([it.clone()]));
+
+    let names = service.map_or_else(|| view.service_names(), |name| BTreeSet::from([name.clone()]));
     let mut services = BTreeMap::new();
     for name in &names {
         let forecast = views.whole_service(name)?;
@@ -88,16 +89,19 @@ pub fn forecast(
         {
             continue;
         }
+
         // The query or the subset may have been deleted.
         let Ok(Some(mut lookup)) = views.subject(subject) else { continue };
         let whole = services.get(&lookup.service.to_lowercase());
-        let is_wanted = service.is_none_or(|it| is_same_name(it, &lookup.service));
-        if is_wanted && whole.is_none_or(|it| differs(subject, &lookup.answers, &it.answers)) {
+        let is_wanted = service.is_none_or(|wanted| is_same_name(wanted, &lookup.service));
+        if is_wanted && whole.is_none_or(|whole| differs(subject, &lookup.answers, &whole.answers))
+        {
             lookup.service = whole.map_or(lookup.service, |whole| whole.service.clone());
             lookup.answers.lookup = subject.to_string();
             lookups.push(lookup);
         }
     }
+
     let services = services.into_values().collect();
     Ok(DatacenterForecast { datacenter: view.home().clone(), services, lookups })
 }
@@ -109,7 +113,8 @@ pub fn available_weights(
     service: Option<&Text>,
 ) -> Result<AvailableWeights, RpcError> {
     let mut weights = AvailableWeights::new();
-    for name in service.map_or_else(|| view.service_names(), |it| BTreeSet::from([it.clone()])) {
+    for name in service.map_or_else(|| view.service_names(), |name| BTreeSet::from([name.clone()]))
+    {
         let lookup = FailoverTarget::local(name.clone()).count_lookup(None);
         for dc in view.datacenters() {
             let count = view.count(&dc.name, &lookup)?;
@@ -133,6 +138,7 @@ impl DatacenterForecast {
             has_hidden |= !visible;
             visible
         };
+
         let home = &self.datacenter;
         let mut retain = |forecast: &mut ServiceForecast| {
             if !is_visible(home, &forecast.service) {
@@ -150,22 +156,26 @@ impl DatacenterForecast {
                 pending_return,
                 ..
             } = &mut forecast.answers;
-            failed_paths.retain(|it| is_visible(&it.datacenter, &it.service));
-            unconfirmed.retain(|it| is_visible(&it.datacenter, &it.service));
+
+            failed_paths.retain(|path| is_visible(&path.datacenter, &path.service));
+            unconfirmed.retain(|group| is_visible(&group.datacenter, &group.service));
             if !access.here().allows_all(Resource::Node, Access::Read) {
-                failed_paths.iter_mut().for_each(|it| HIDDEN.clone_into(&mut it.error));
+                failed_paths.iter_mut().for_each(|path| HIDDEN.clone_into(&mut path.error));
             }
-            let drained = drained.as_mut().map(|it| &mut it.instances);
+            let drained = drained.as_mut().map(|drained| &mut drained.instances);
             for groups in [now, then].into_iter().chain(drained) {
-                groups.retain(|it| is_visible(&it.datacenter, &it.service));
+                groups.retain(|group| is_visible(&group.datacenter, &group.service));
             }
+
             let service = &forecast.service;
-            ceilings.retain(|it| is_visible(&it.datacenter, service));
-            sizes.retain(|it| is_visible(&it.datacenter, &it.service));
-            overload.take_if(|it| !is_visible(&it.datacenter, service));
-            pending_return.take_if(|it| !it.incomplete.iter().all(|dc| is_visible(dc, service)));
+            ceilings.retain(|ceiling| is_visible(&ceiling.datacenter, service));
+            sizes.retain(|size| is_visible(&size.datacenter, &size.service));
+            overload.take_if(|overload| !is_visible(&overload.datacenter, service));
+            pending_return
+                .take_if(|pending| !pending.incomplete.iter().all(|dc| is_visible(dc, service)));
             forecast.has_instances()
         };
+
         self.services.retain_mut(&mut retain);
         self.lookups.retain_mut(&mut retain);
         has_hidden
@@ -188,20 +198,25 @@ impl ServiceForecast {
 /// count for the alert, so the status must list them.
 fn unused_scopes(view: &FederationView, used: &[FailoverSubject]) -> Vec<FailoverSubject> {
     let state = view.rules();
-    let plain = used.iter().filter_map(FailoverSubject::as_service).filter(|it| !it.connect);
-    let used = BTreeSet::from_iter(plain.map(|it| (&it.name, scope::of(it, state))));
+    let plain =
+        used.iter().filter_map(FailoverSubject::as_service).filter(|lookup| !lookup.connect);
+    let used = BTreeSet::from_iter(plain.map(|lookup| (&lookup.name, scope::of(lookup, state))));
     let stored = state
         .sizes()
         .all()
-        .flat_map(|(name, sizes)| sizes.scopes.iter().map(move |it| (name, it.clone())));
-    stored.filter(|it| !used.contains(it)).map(|(name, it)| scope::subject(name, &it)).collect()
+        .flat_map(|(name, sizes)| sizes.scopes.iter().map(move |scope| (name, scope.clone())));
+    stored
+        .filter(|entry| !used.contains(entry))
+        .map(|(name, scope)| scope::subject(name, &scope))
+        .collect()
 }
 
 /// Returns whether the forecast of the `whole` service does not hold for a lookup: it goes to other datacenters, or its
 /// scope has other shares or waits, or has other instances that a loss would make take over.
 fn differs(subject: &FailoverSubject, lookup: &Answers, whole: &Answers) -> bool {
-    let is_scoped =
-        subject.as_service().is_some_and(|it| it.filter.is_some() || it.target.subset.is_some());
+    let is_scoped = subject
+        .as_service()
+        .is_some_and(|service| service.filter.is_some() || service.target.subset.is_some());
     let shares = |answers: &Answers| Vec::from_iter(answers.now.iter().map(|group| group.share));
     let drained = lookup.drained.as_ref().map_or(&lookup.now, |drained| &drained.instances);
     let has_own_load =
@@ -214,9 +229,9 @@ fn differs(subject: &FailoverSubject, lookup: &Answers, whole: &Answers) -> bool
 
 /// Returns the datacenters that answer now, after the loss, and after the drain.
 fn places(answers: &Answers) -> [BTreeSet<&Datacenter>; 3] {
-    let drained = answers.drained.as_ref().map_or(&[][..], |it| &it.instances);
+    let drained = answers.drained.as_ref().map_or(&[][..], |drained| &drained.instances);
     [&*answers.now, &answers.then, drained]
-        .map(|all| all.iter().map(|it| &it.datacenter).collect::<BTreeSet<_>>())
+        .map(|all| all.iter().map(|group| &group.datacenter).collect::<BTreeSet<_>>())
 }
 
 struct Views<'a> {
@@ -236,15 +251,18 @@ impl Views<'_> {
         let plain = self.subject(&FailoverSubject::service(name))?.unwrap_or_default();
         let proxies = FailoverSubject::proxies(name, TargetSelection::default());
         let routes = routes(self.now, name);
+
         // Most services have no proxies. One decision shows that, and a forecast needs three.
         let is_unanswered = |decision: Decision| decision.answering(self.now, false).is_empty();
         if routes.is_empty() && decide(self.now, &proxies)?.is_none_or(is_unanswered) {
             return Ok(plain);
         }
+
         let mut mesh = self.subject(&proxies)?.unwrap_or_default();
         if !routes.is_empty() {
             mesh.answers = self.routes(&routes)?;
         }
+
         let is_worse = mesh.answers.then.is_empty() || !routes.is_empty();
         let is_decisive =
             plain.answers.now.is_empty() || (is_worse && !plain.answers.then.is_empty());
@@ -265,27 +283,31 @@ impl Views<'_> {
             let forecast = self.subject(&FailoverSubject::proxies(service, target))?;
             targets.insert(id, forecast.unwrap_or_default().answers);
         }
+
         let would_fail = |route: &Route| {
-            let mut of_splits = route.splits.iter().filter_map(|it| targets.get(&it.target.id));
-            of_splits.clone().any(|it| !it.now.is_empty()) && of_splits.all(|it| it.then.is_empty())
+            let mut of_splits =
+                route.splits.iter().filter_map(|split| targets.get(&split.target.id));
+            of_splits.clone().any(|target| !target.now.is_empty())
+                && of_splits.all(|target| target.then.is_empty())
         };
         let then = add_up(targets.values().flat_map(|target| &target.then));
         let drained = || targets.values().filter_map(|target| target.drained.as_ref());
+
         Ok(Answers {
             lookup: String::new(),
-            policy: targets.values().any(|it| it.policy),
+            policy: targets.values().any(|target| target.policy),
             now: add_up(targets.values().flat_map(|target| &target.now)),
-            reason: targets.values().map(|it| it.reason).max().unwrap_or_default(),
-            moved: targets.values().map(|it| it.moved).max().unwrap_or(0),
-            ceilings: targets.values().flat_map(|it| it.ceilings.clone()).collect(),
-            sizes: targets.values().flat_map(|it| it.sizes.clone()).collect(),
-            overload: targets.values().find_map(|it| it.overload.clone()),
-            failed_paths: targets.values().flat_map(|it| it.failed_paths.clone()).collect(),
-            unconfirmed: targets.values().flat_map(|it| it.unconfirmed.clone()).collect(),
-            pending_return: targets.values().find_map(|it| it.pending_return.clone()),
+            reason: targets.values().map(|target| target.reason).max().unwrap_or_default(),
+            moved: targets.values().map(|target| target.moved).max().unwrap_or(0),
+            ceilings: targets.values().flat_map(|target| target.ceilings.clone()).collect(),
+            sizes: targets.values().flat_map(|target| target.sizes.clone()).collect(),
+            overload: targets.values().find_map(|target| target.overload.clone()),
+            failed_paths: targets.values().flat_map(|target| target.failed_paths.clone()).collect(),
+            unconfirmed: targets.values().flat_map(|target| target.unconfirmed.clone()).collect(),
+            pending_return: targets.values().find_map(|target| target.pending_return.clone()),
             then: if routes.iter().any(would_fail) { Vec::new() } else { then },
-            drained: drained().map(|it| it.reason).max().map(|reason| DrainedAnswer {
-                instances: add_up(drained().flat_map(|it| &it.instances)),
+            drained: drained().map(|answer| answer.reason).max().map(|reason| DrainedAnswer {
+                instances: add_up(drained().flat_map(|answer| &answer.instances)),
                 reason,
             }),
             proxies: true,
@@ -297,9 +319,10 @@ impl Views<'_> {
     fn subject(&self, subject: &FailoverSubject) -> Result<Option<ServiceForecast>, RpcError> {
         let view = self.now;
         let Some(decision) = decide(view, subject)? else { return Ok(None) };
-        let named = subject.as_service().map(|it| &it.name);
+        let named = subject.as_service().map(|lookup| &lookup.name);
         let service = named.unwrap_or(&decision.plan.targets[0].service).clone();
-        let passing = subject.as_service().is_some_and(|it| it.passing);
+        let passing = subject.as_service().is_some_and(|lookup| lookup.passing);
+
         let now = decision.answering(view, passing);
         let mut then = now.clone();
         let mut drained = None;
@@ -347,6 +370,7 @@ impl Views<'_> {
             proxies: subject.is_connect(),
             history: None,
         };
+
         let all = FailoverTarget::local(service.clone()).count_lookup(None);
         let registered = view.count(view.home(), &all)?.total;
         let requested = decision.candidates[0].status;

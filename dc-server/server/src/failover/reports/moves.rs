@@ -75,7 +75,9 @@ impl MoveReporter {
 
     pub(crate) fn count_records(&self, table: &FailoverTable) {
         let limited = table.all().filter(|(_, record)| record.ignores_checks).count();
-        self.metrics.services.set(table.all().filter(|(_, it)| it.is_failover()).count() as f64);
+        self.metrics
+            .services
+            .set(table.all().filter(|(_, record)| record.is_failover()).count() as f64);
         self.metrics.limited.set(limited as f64);
     }
 
@@ -100,10 +102,13 @@ impl MoveReporter {
         if checked.is_empty() {
             return;
         }
+
         let view = failover.view();
         let resized = written.sizes.iter().map(|(service, _)| service);
-        let written =
-            BTreeSet::from_iter(written.failovers.iter().map(|(it, _)| it).chain(resized));
+        let written = BTreeSet::from_iter(
+            written.failovers.iter().map(|(service, _)| service).chain(resized),
+        );
+
         let mut events = Vec::new();
         for service in checked {
             consume_budget().await;
@@ -122,6 +127,7 @@ impl MoveReporter {
             let services = events.len() - EVENTS_MAX;
             info!(services, "lookups of more services have moved: see `causeway failover status`");
         }
+
         self.set_gauges();
         if let Some(federation) = &failover.federation {
             for note in notes(view.home(), &events) {
@@ -161,6 +167,7 @@ impl MoveReporter {
                 }
                 None => is_written && (is_followed || has_record(before, service, &now.scope)),
             };
+
             announced.extend(is_news.then(|| now.clone()));
             if is_followed {
                 self.moves.entry(service.clone()).or_default().insert(now.scope.clone(), now);
@@ -168,18 +175,25 @@ impl MoveReporter {
         }
 
         // A scope that only moves with its whole service needs no event of its own.
-        let whole = announced.first().filter(|it| it.scope.is_empty()).cloned();
-        announced.retain(|it| {
-            it.scope.is_empty() || whole.as_ref().is_none_or(|whole| whole.answer != it.answer)
+        let whole = announced.first().filter(|moved| moved.scope.is_empty()).cloned();
+        announced.retain(|moved| {
+            moved.scope.is_empty()
+                || whole.as_ref().is_none_or(|whole| whole.answer != moved.answer)
         });
         announced
     }
 
     fn set_gauges(&self) {
         for (reason, label) in METRIC_REASONS {
-            let moves =
-                self.moves.values().flat_map(BTreeMap::values).filter(|it| it.reason == reason);
-            self.metrics.moved.with([label]).set(moves.map(|it| it.percent).max().unwrap_or(0));
+            let moves = self
+                .moves
+                .values()
+                .flat_map(BTreeMap::values)
+                .filter(|moved| moved.reason == reason);
+            self.metrics
+                .moved
+                .with([label])
+                .set(moves.map(|moved| moved.percent).max().unwrap_or(0));
         }
     }
 }
@@ -207,7 +221,7 @@ fn is_first_instance(before: &FederationView, service: &FoldedKey, decision: &De
     is_local
         && before.sizes(service).is_some_and(|sizes| {
             sizes.get(&requested.name).is_none()
-                && sizes.targets.iter().any(|(_, it)| !it.healthy.is_empty())
+                && sizes.targets.iter().any(|(_, size)| !size.healthy.is_empty())
         })
 }
 
@@ -217,6 +231,7 @@ impl Move {
             100 => target.name(view.home()).to_string(),
             share => format!("{} ({share} %)", target.name(view.home())),
         };
+
         let answer = if decision.ignores_checks() {
             "return instances with failing checks: health checks alone would have removed more than \
              failover.max_failing"
@@ -230,6 +245,7 @@ impl Move {
         } else {
             format!("are answered by {}", Vec::from_iter(decision.targets().map(name)).join(", "))
         };
+
         let causes = decision.limited.iter().map(|(at, ceiling)| {
             (decision.candidates[*at].target.datacenter(view).clone(), ceiling.reason())
         });
@@ -271,6 +287,7 @@ fn notes(home: &Datacenter, events: &[(FoldedKey, Move)]) -> Vec<TimelineNote> {
             ..TimelineNote::new(home, TimelineEventKind::Effect, text)
         });
     }
+
     let mut by_reason: BTreeMap<Reason, (u8, Vec<&str>)> = BTreeMap::new();
     for (service, moved) in shared {
         let (highest, names) = by_reason.entry(moved.reason).or_default();

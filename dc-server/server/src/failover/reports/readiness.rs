@@ -167,7 +167,7 @@ impl ReadinessFacts<'_> {
     /// datacenter, so that its servers are not lost together. Sites with other names, such as availability
     /// zones, may all be lost at once.
     fn as_stretched(&self) -> Option<&StretchedDatacenter> {
-        let own = self.stretched.iter().find(|it| it.name == *self.dc)?;
+        let own = self.stretched.iter().find(|stretched| stretched.name == *self.dc)?;
         self.others.iter().any(|other| own.sites.contains(&other.name)).then_some(own)
     }
 
@@ -192,7 +192,10 @@ fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
         majority::without_datacenter(stretched, has_services, facts.dc, &datacenters)
     };
     let mut findings: Vec<Finding> = facts.stretched.iter().filter_map(majority).collect();
-    for service in facts.failover.services.iter().filter(|it| !is_internal_service(&it.service)) {
+
+    for service in
+        facts.failover.services.iter().filter(|report| !is_internal_service(&report.service))
+    {
         let mut lost = lost_lookups(facts, service);
         let capacity = lost.is_empty().then(|| capacity::finding(facts, service)).flatten();
         // Whether the lookups would fail is not known then.
@@ -202,10 +205,12 @@ fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
         findings
             .extend(lost.into_iter().chain(capacity).chain(experience::findings(facts, service)));
     }
+
     for other in facts.others {
         findings.extend(other_datacenter(facts, other));
     }
     findings.extend(overflow::findings(facts));
+
     if facts.failover.no_mirror.contains(facts.dc) {
         let text = "is lost, and there is no copy of its catalog: services that only ran there are not listed";
         findings.push(Finding::new(
@@ -256,16 +261,23 @@ pub fn is_accepted<'a>(
     rule: ReadinessRule,
     subject: &str,
 ) -> Option<&'a str> {
-    accepted.iter().find(|it| names_finding(&it.finding, rule, subject)).map(|it| &*it.reason)
+    accepted
+        .iter()
+        .find(|entry| names_finding(&entry.finding, rule, subject))
+        .map(|entry| &*entry.reason)
 }
 
 /// Parses `RULE` or `RULE:SUBJECT`. A missing or empty subject is `None`. Fails for an unknown
 /// rule.
 pub fn parse_finding(name: &str) -> Result<(ReadinessRule, Option<&str>), String> {
-    let (rule, subject) = name.split_once(':').map_or((name, None), |(rule, it)| (rule, Some(it)));
+    let (rule, subject) =
+        name.split_once(':').map_or((name, None), |(rule, subject)| (rule, Some(subject)));
     let rules = || ReadinessRule::ALL.map(ReadinessRule::as_str).join(", ");
     let unknown = || format!("there is no rule {rule:?}; rules: {}", rules());
-    Ok((ReadinessRule::from_name(rule).ok_or_else(unknown)?, subject.filter(|it| !it.is_empty())))
+    Ok((
+        ReadinessRule::from_name(rule).ok_or_else(unknown)?,
+        subject.filter(|subject| !subject.is_empty()),
+    ))
 }
 
 /// Returns whether a datacenter can be lost: the worst answer among the findings, or yes if there
@@ -286,13 +298,16 @@ pub(crate) fn describe_lookups(CallerReport { datacenter, answers, .. }: &Caller
 fn lost_lookups(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Vec<Finding> {
     let dc = facts.dc;
     let name = &service.service;
-    let would_fail =
-        |it: &&CallerReport| it.outcome == LookupOutcome::Nowhere && it.answers.would_fail();
+    let would_fail = |caller: &&CallerReport| {
+        caller.outcome == LookupOutcome::Nowhere && caller.answers.would_fail()
+    };
     let callers = service.callers.iter().filter(would_fail);
-    let callers: Vec<&str> = callers.map(|it| it.datacenter.as_str()).collect();
+    let callers: Vec<&str> = callers.map(|caller| caller.datacenter.as_str()).collect();
+
     let places = || facts.weights.get(name).into_iter().flat_map(BTreeMap::keys);
     let is_only_here = places().any(|place| place == dc)
         && places().all(|place| facts.failover.lost.contains(place));
+
     let texts = match (callers.join(", ").as_str(), is_only_here) {
         ("", true) if service.outcome == LookupOutcome::Nowhere => {
             vec![format!("runs only in {dc}")]
@@ -322,6 +337,7 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         findings.push(Finding::new(Readiness::No, ReadinessRule::Datacenter, name, problem));
         return findings;
     }
+
     let unknown = Readiness::Unknown;
     let rule = ReadinessRule::Unreachable;
     match other.data_age {
@@ -332,6 +348,7 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         }
         None => findings.push(Finding::new(unknown, rule, name, "there is no copy of its catalog")),
     }
+
     let usage = match &other.usage {
         Ok(usage) => usage,
         Err(reason) => {
@@ -339,11 +356,14 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
             return findings;
         }
     };
-    if let Some(missing) = facts.failover.unknown.iter().find(|it| it.datacenter == other.name) {
+    if let Some(missing) =
+        facts.failover.unknown.iter().find(|missing| missing.datacenter == other.name)
+    {
         let text = format!("does not answer: {}", missing.reason);
         findings.push(Finding::new(unknown, rule, name, &text));
         return findings;
     }
+
     if usage.limited_services > 0 {
         let text = format!(
             "answers lookups of {} services with instances whose checks fail (failover.max_failing)",
@@ -351,6 +371,7 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         );
         findings.push(Finding::new(Readiness::No, ReadinessRule::Datacenter, name, &text));
     }
+
     let life = usage.certificate_life_ms.map(Duration::from_millis);
     if let Some(life) = life.filter(|life| *life < CERTIFICATE_LIFE_MIN) {
         let certificate = usage.expiring_authority.as_deref().unwrap_or("a server certificate");
@@ -364,6 +385,7 @@ fn other_datacenter(facts: &ReadinessFacts<'_>, other: &OtherDatacenter) -> Vec<
         );
         findings.push(Finding::new(Readiness::No, ReadinessRule::Certificate, name, &text));
     }
+
     findings.extend(dependencies(facts, name, usage));
     findings
 }
@@ -397,6 +419,7 @@ fn dependencies(facts: &ReadinessFacts<'_>, name: &str, usage: &UsageReport) -> 
             }
             continue;
         }
+
         let count = names.len();
         let dc = facts.dc;
         let (noun, verb) = if count == 1 { (one, "is") } else { (subject, "are") };

@@ -90,6 +90,7 @@ impl ShareSampler {
         if now < self.next_at || is_idle {
             return;
         }
+
         self.next_at = now + SAMPLE_INTERVAL;
         let view = failover.view();
         if self.backlog.is_empty() {
@@ -99,6 +100,7 @@ impl ShareSampler {
                 self.backlog.extend(failover.share_log.lock().samples.keys().cloned());
             }
         }
+
         for service in std::iter::from_fn(|| self.backlog.pop_first()).take(BATCH_LEN) {
             consume_budget().await;
             let is_logged = view.default_policy().is_some()
@@ -130,7 +132,7 @@ impl ShareLog {
         let samples = self.samples.get(&fold(service))?;
         let mut changes = Vec::new();
         for (at, sample) in samples.iter().rev().take(ANSWERED_MAX) {
-            if !sample.shares.iter().all(|it| is_visible(&it.datacenter, &it.service))
+            if !sample.shares.iter().all(|share| is_visible(&share.datacenter, &share.service))
                 || !sample.causes.iter().all(|(dc, _)| is_visible(dc, service))
             {
                 return None;
@@ -141,6 +143,7 @@ impl ShareLog {
                 break;
             }
         }
+
         changes.reverse();
         Some(ShareHistory { until_ms: now_ms, changes })
     }

@@ -81,7 +81,8 @@ pub fn advance(
 ) -> Vec<StoredCeiling> {
     memory.probations.retain(|_, (end, _)| *end > now);
     let mut timers = Timers { policy, due: std::mem::take(&mut memory.next_steps), memory, now };
-    let mut statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+
+    let mut statuses = Vec::from_iter(candidates.iter().map(|candidate| candidate.status));
     let present = candidates.iter().zip(ceilings(policy, &statuses));
     let followed = present.map(|(candidate, ceiling)| timers.follow(candidate, &ceiling));
     let mut next = Vec::from_iter(followed);
@@ -132,7 +133,8 @@ pub(super) fn adopt_waits(
     let policy = comparison.policy;
     let has_recovered = is_complete_without_remote_waits(comparison, candidates);
     let only_waits = has_recovered
-        && candidates[0].stored.as_ref().is_some_and(|it| needs_permission(policy, it));
+        && candidates[0].stored.as_ref().is_some_and(|stored| needs_permission(policy, stored));
+
     for Candidate { name, status, stored, .. } in &mut candidates[1..] {
         if only_waits && waiting.contains(name) && status.is_usable() {
             let cause = CeilingCause::RemoteWait;
@@ -159,8 +161,9 @@ fn is_complete_without_remote_waits(comparison: Comparison<'_>, candidates: &[Ca
         return candidates[0].status.is_complete(comparison.policy);
     }
 
-    let status =
-        |it: &Candidate| if is_held_back(it) { it.status.with_stored(None) } else { it.status };
+    let status = |candidate: &Candidate| {
+        if is_held_back(candidate) { candidate.status.with_stored(None) } else { candidate.status }
+    };
     let mut statuses = Vec::from_iter(candidates.iter().map(status));
     comparison.exempt(&mut statuses);
     statuses[0].is_complete(comparison.policy)
@@ -278,17 +281,20 @@ impl Timers<'_> {
         if needs_permission(policy, &stored) {
             return stored;
         }
+
         let step = policy.return_over() / u32::from(100 / STEP_PERCENT);
         let wait =
             if stored.phase == ReturnPhase::Rising { step } else { hold_down(policy, &stored) };
         let first = now.saturating_add(wait);
         // Take the earlier time: an operator may have reset the relapses, which shortens the hold-down time.
         let mut due = self.due.get(&stored.target).map_or(first, |due| first.min(*due));
+
         while due <= now && stored.percent < limit {
             stored.percent = (stored.percent + STEP_PERCENT).min(limit);
             stored.phase = ReturnPhase::Rising;
             due = due.saturating_add(step);
         }
+
         if stored.percent < limit {
             self.memory.next_steps.insert(stored.target.clone(), due);
         } else if stored.cause != CeilingCause::Deployment {

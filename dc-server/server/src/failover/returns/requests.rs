@@ -45,6 +45,7 @@ impl ReturnRequests {
     ) -> Result<Answer, RpcError> {
         let wanted = fold(service);
         let has_ended_moves = self.signals.end_error_moves(&wanted).await?;
+
         let view = self.failover.view();
         let state = view.rules();
         let with_records = state.failovers().all().map(|(name, _)| name);
@@ -58,6 +59,7 @@ impl ReturnRequests {
             }
         });
         changes.write(&self.context.raft).await?;
+
         let has_changed =
             has_ended_moves || !changes.failovers.is_empty() || !changes.sizes.is_empty();
         if has_changed {

@@ -112,7 +112,8 @@ impl RecordFacts<'_> {
             }
             let name = scope::describe(&targets.scope);
             let end = before.retirements.remove(&name).unwrap_or(self.now + RETIREMENT_DELAY);
-            let has_records = targets.candidates.iter().any(|it| it.size != Default::default());
+            let has_records =
+                targets.candidates.iter().any(|candidate| candidate.size != Default::default());
             let stays = has_records && self.now < end;
             timers.retirements.extend(stays.then_some((name, end)));
             stays
@@ -166,9 +167,9 @@ impl RecordFacts<'_> {
             let name = scope::describe(scope);
             let plan = plan_subject(self.view, &scope::subject(service, scope));
             matches!(plan, Ok(Some((plan, _))) if plan.policy.returns == ReturnMode::Manual)
-                && ceilings
-                    .iter()
-                    .any(|it| scope::scope_of(&it.target) == name && awaits_permission(it))
+                && ceilings.iter().any(|stored| {
+                    scope::scope_of(&stored.target) == name && awaits_permission(stored)
+                })
         };
         let stored = self.view.sizes(service).into_iter().flat_map(|sizes| &sizes.scopes);
         let used = self.survey.and_then(|survey| survey.scopes.get(service)).into_iter().flatten();
@@ -182,8 +183,10 @@ impl RecordFacts<'_> {
             let dc = datacenters.find(|dc| dc.name.as_str() == scope::datacenter_of(name));
             dc.is_some_and(|dc| dc.state.is_some() || !dc.health.accepts_requests())
         };
+
         let sizes = self.view.sizes(service).into_iter().flat_map(|sizes| &sizes.targets);
-        let planned = whole.into_iter().flat_map(|whole| &whole.candidates).map(|it| &it.name);
+        let planned =
+            whole.into_iter().flat_map(|whole| &whole.candidates).map(|candidate| &candidate.name);
         let of_failover = self
             .view
             .failover(service)
@@ -200,7 +203,7 @@ impl RecordFacts<'_> {
         // A lost datacenter may also have dropped out of the plan.
         let ceilings = self.view.failover(service).map_or(&[][..], |known| &known.ceilings);
         targets.candidates.iter().all(is_gone)
-            && !ceilings.iter().any(|it| self.is_awaited(targets, it))
+            && !ceilings.iter().any(|stored| self.is_awaited(targets, stored))
     }
 
     fn ceilings(
@@ -216,14 +219,17 @@ impl RecordFacts<'_> {
         if let Some(survey) = self.survey {
             adopt_waits(targets.plan.comparison(), &mut targets.candidates, &survey.waiting);
         }
+
         let mut ceilings = advance(policy, &targets.candidates, memory, self.now);
-        let outage_end =
-            |it: &Candidate| self.view.pause_end(it.target.datacenter(self.view), self.now);
+        let outage_end = |candidate: &Candidate| {
+            self.view.pause_end(candidate.target.datacenter(self.view), self.now)
+        };
         memory.paused.note(policy, &targets.candidates, &ceilings, outage_end, self.now);
         ceilings.retain(|stored| !self.is_removed(&stored.target));
 
         let known = known.iter().flat_map(|known| &known.ceilings);
-        let awaited = Vec::from_iter(known.filter(|it| self.is_awaited(targets, it)).cloned());
+        let awaited =
+            Vec::from_iter(known.filter(|stored| self.is_awaited(targets, stored)).cloned());
         if !awaited.is_empty() && targets.shares(&ceilings)[0] == 0.0 {
             ceilings.extend(awaited);
         }
@@ -262,7 +268,7 @@ impl RecordFacts<'_> {
         }
 
         for StoredCeiling { target, .. } in
-            ceilings.iter().filter(|it| self.is_awaited(targets, it))
+            ceilings.iter().filter(|ceiling| self.is_awaited(targets, ceiling))
         {
             sizes.targets.extend(stored(target).map(|size| (target.clone(), size)));
         }
@@ -280,8 +286,10 @@ impl RecordFacts<'_> {
 
 impl ScopeTargets {
     fn shares(&self, ceilings: &[StoredCeiling]) -> Vec<f64> {
-        let status = |it: &Candidate| {
-            it.status.with_stored(ceilings.iter().find(|stored| stored.target == it.name))
+        let status = |candidate: &Candidate| {
+            candidate
+                .status
+                .with_stored(ceilings.iter().find(|stored| stored.target == candidate.name))
         };
         divide(&self.plan.policy, &Vec::from_iter(self.candidates.iter().map(status)))
     }

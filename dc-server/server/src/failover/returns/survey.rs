@@ -78,8 +78,9 @@ impl Surveyor {
 
             let reported = reported.get_or_insert_with(|| stored_scopes(&state));
             self.update_scopes(&state, reported).await;
-            let scopes =
-                reported.iter().map(|(it, scopes)| (it.clone(), scopes.keys().cloned().collect()));
+            let scopes = reported
+                .iter()
+                .map(|(service, scopes)| (service.clone(), scopes.keys().cloned().collect()));
             let survey =
                 Survey { scopes: scopes.collect(), waiting: self.remote_waits(&state).await };
             if self.failover.survey.load().as_deref() != Some(&survey) {
@@ -93,6 +94,7 @@ impl Surveyor {
             .context
             .internal_request(Operation::RemoteUsage { scope: FederationScope::Server });
         let usage = self.usage.with_peer_usage(self.failover.usage().report(), &request).await;
+
         let now = Instant::now();
         for lookup in usage.lookups.iter().filter_map(|subject| subject.as_service()) {
             let scope = scope::of(lookup, state);
@@ -108,6 +110,7 @@ impl Surveyor {
                 || state.config_entries().resolver(service).is_some();
             has_policy && !scopes.is_empty()
         });
+
         let view = self.failover.view();
         for (service, scopes) in reported.iter_mut().filter(|(_, all)| all.len() > SCOPES_MAX) {
             // Filters may contain regular expressions.
@@ -147,7 +150,9 @@ fn limit_scopes(
     let stored = view.sizes(service).map_or(&[][..], |sizes| &sizes.scopes);
     let has_instances = |scope: &LookupScope| {
         let decision = decide(view, &scope::subject(service, scope)).ok().flatten();
-        decision.is_some_and(|found| found.candidates.iter().any(|it| it.status.count.total > 0))
+        decision.is_some_and(|found| {
+            found.candidates.iter().any(|candidate| candidate.status.count.total > 0)
+        })
     };
     scopes.retain(|scope, _| stored.contains(scope) || has_instances(scope));
 

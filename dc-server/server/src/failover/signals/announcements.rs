@@ -62,11 +62,12 @@ impl Announcements {
         let mut rates = Vec::from_iter(rates);
         if rates.len() > METRIC_TARGETS_MAX {
             host::metrics::count_overflow("error_metrics");
-            rates.sort_by_key(|(key, it)| {
-                (it.errors == 0, it.is_empty(), !self.targets.contains(key))
+            rates.sort_by_key(|(key, counts)| {
+                (counts.errors == 0, counts.is_empty(), !self.targets.contains(key))
             });
             rates.truncate(METRIC_TARGETS_MAX);
         }
+
         for (key, counts) in &rates {
             let per_second = counts.requests as f64 / STATUS_WINDOW.as_secs_f64();
             self.set_rates(
@@ -100,7 +101,7 @@ impl Announcements {
                 .rules()
                 .caller_limits()
                 .all()
-                .filter(|(key, it)| key.1 == *dc && it.path.is_some());
+                .filter(|(key, limit)| key.1 == *dc && limit.path.is_some());
             self.metrics.failed_paths.with([dc.as_str()]).set(failed.count() as f64);
         }
     }
@@ -147,6 +148,7 @@ impl Announcements {
             };
             events.entry((dc, text)).or_default().push(service);
         }
+
         let before = std::mem::replace(&mut *failover.signals.notes.lock(), notes.clone());
         for ((service, dc), note) in
             notes.iter().filter(|(key, note)| note.is_proven() && before.get(*key) != Some(*note))
@@ -160,6 +162,7 @@ impl Announcements {
             };
             events.entry((dc, text)).or_default().push(service);
         }
+
         let Some(federation) = &failover.federation else { return };
         for ((dc, text), services) in events {
             let details = match services.split_at_checked(NAMES_MAX) {

@@ -104,6 +104,7 @@ pub(super) fn next(
         let first = ErrorMove { percent: STEPS[0], stage: MoveStage::Moving };
         return ((note == Some(MoveNote::Moving)).then_some(first), note);
     };
+
     let next = match facts.evidence[facts.source].outlook(Observer::has_recovered) {
         Outlook::Errors(rate) => advance(known, rate, facts),
         // One of two callers that confirmed the errors may be gone for good, so a single one suffices in the end.
@@ -114,9 +115,10 @@ pub(super) fn next(
             return (None, (known.percent < 100).then_some(MoveNote::Unreported));
         }
         Outlook::Undecided => {
-            Some(known).filter(|it| it.percent < 100 || facts.unchanged_for < RETRY_AFTER)
+            Some(known).filter(|known| known.percent < 100 || facts.unchanged_for < RETRY_AFTER)
         }
     };
+
     let note = next.map(|ErrorMove { percent, stage }| match stage {
         MoveStage::Moving => match next_step(percent) {
             None => MoveNote::Moved,
@@ -135,17 +137,20 @@ fn begin(facts: &MoveFacts<'_>) -> Option<MoveNote> {
     if facts.policy.on_errors == ErrorResponse::Off || facts.shares(100)[facts.source] == 0.0 {
         return None;
     }
+
     let rate = match facts.evidence[facts.source].lasting_errors(SAMPLES_MAX) {
         Ok(rate) => rate,
         Err(Doubt::NoErrors) => return None,
         Err(Doubt::NoMajority) => return Some(MoveNote::NoMajority),
         Err(Doubt::Unconfirmed) => return Some(MoveNote::Unconfirmed),
     };
+
     // The samples may still have errors when a long run of successes already shows their end.
     if !matches!(facts.evidence[facts.source].outlook(Observer::has_recovered), Outlook::Errors(_))
     {
         return None;
     }
+
     let receivers = facts.receivers(100, STEPS[0]);
     // While another target's lookups have moved, these errors may be an overload from that move. Passing it
     // on would overload the next datacenter.
@@ -154,7 +159,7 @@ fn begin(facts: &MoveFacts<'_>) -> Option<MoveNote> {
         MoveNote::IsReceiver
     } else if receivers.is_empty() {
         MoveNote::NoCapacity
-    } else if receivers.iter().any(|it| it.is_as_bad_as(rate, 1, Duration::MAX)) {
+    } else if receivers.iter().any(|receiver| receiver.is_as_bad_as(rate, 1, Duration::MAX)) {
         MoveNote::NoBetterTarget
     } else if !facts.has_room {
         MoveNote::TooManyMoves
@@ -173,25 +178,27 @@ fn advance(known: ErrorMove, rate: f64, facts: &MoveFacts<'_>) -> Option<ErrorMo
     let present = facts.receivers(100, known.percent);
     let unchanged_for = facts.unchanged_for;
     // Require two bad samples, so that a restart at a receiver only delays the move instead of stopping it.
-    if present.iter().any(|it| it.is_as_bad_as(rate, 2, unchanged_for)) {
+    if present.iter().any(|receiver| receiver.is_as_bad_as(rate, 2, unchanged_for)) {
         let before = STEPS.into_iter().rfind(|step| *step > known.percent);
         return Some(ErrorMove { percent: before.unwrap_or(100), stage: MoveStage::Stopped });
     }
+
     if known.stage != MoveStage::Moving {
         let resumed =
             (known.percent < 100).then_some(ErrorMove { stage: MoveStage::Moving, ..known });
         return if unchanged_for < RETRY_AFTER { Some(known) } else { resumed };
     }
+
     let Some(percent) = next_step(known.percent) else {
         return Some(known);
     };
     let further = facts.receivers(known.percent, percent);
-    let has_effect = |it: &&Evidence| {
-        unchanged_for.checked_sub(STEP_EFFECT).is_some_and(|time| it.has_sample(time))
+    let has_effect = |receiver: &&Evidence| {
+        unchanged_for.checked_sub(STEP_EFFECT).is_some_and(|time| receiver.has_sample(time))
     };
     let is_safe = !further.is_empty()
         && present.iter().all(has_effect)
-        && !further.iter().any(|it| it.is_as_bad_as(rate, 1, Duration::MAX));
+        && !further.iter().any(|receiver| receiver.is_as_bad_as(rate, 1, Duration::MAX));
     Some(if is_safe { ErrorMove { percent, ..known } } else { known })
 }
 

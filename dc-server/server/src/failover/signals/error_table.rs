@@ -111,6 +111,7 @@ impl ErrorTable {
                     }
                     continue;
                 }
+
                 if !is_own && !self.make_room(&key, reporter, has_errors, now) {
                     continue;
                 }
@@ -146,22 +147,25 @@ impl ErrorTable {
         let Some(observers) = self.targets.get_mut(key) else { return true };
         let callers = || observers.iter().filter(|(name, _)| !is_own(name, key));
         let is_token_full = reporter != Reporter::Trusted
-            && callers().filter(|(_, it)| it.creator == reporter).count()
+            && callers().filter(|(_, series)| series.creator == reporter).count()
                 >= TARGET_TOKEN_OBSERVERS_MAX;
         if !is_token_full && callers().count() < TARGET_OBSERVERS_MAX {
             return true;
         }
 
         count_overflow("error_reports");
-        let may_leave = |it: &ObserverSeries| {
-            (!is_token_full || it.creator == reporter)
-                && (!it.is_current(now) || (has_errors && !it.has_errors()))
+        let may_leave = |series: &ObserverSeries| {
+            (!is_token_full || series.creator == reporter)
+                && (!series.is_current(now) || (has_errors && !series.has_errors()))
         };
-        let oldest =
-            callers().filter(|(_, it)| may_leave(it)).min_by_key(|(_, it)| it.last_request());
-        let Some((name, creator)) = oldest.map(|(name, it)| (name.clone(), it.creator)) else {
+        let oldest = callers()
+            .filter(|(_, series)| may_leave(series))
+            .min_by_key(|(_, series)| series.last_request());
+        let Some((name, creator)) = oldest.map(|(name, series)| (name.clone(), series.creator))
+        else {
             return false;
         };
+
         observers.remove(&name);
         self.created.entry(creator).and_modify(|count| *count -= 1);
         self.observers -= 1;
@@ -170,10 +174,14 @@ impl ErrorTable {
 
     fn update_suspect(&mut self, key: LimitKey, now: Duration) {
         let observers = self.targets.get(&key).into_iter().flatten();
-        let (current, silent): (Vec<_>, Vec<_>) =
-            observers.filter(|(_, it)| it.has_errors()).partition(|(_, it)| it.is_current(now));
-        let reporters = BTreeSet::from_iter(current.iter().map(|(_, it)| it.reporter()));
-        let own = current.iter().find(|(name, _)| is_own(name, &key)).map(|(_, it)| it.reporter());
+        let (current, silent): (Vec<_>, Vec<_>) = observers
+            .filter(|(_, series)| series.has_errors())
+            .partition(|(_, series)| series.is_current(now));
+        let reporters = BTreeSet::from_iter(current.iter().map(|(_, series)| series.reporter()));
+        let own = current
+            .iter()
+            .find(|(name, _)| is_own(name, &key))
+            .map(|(_, series)| series.reporter());
         let is_confirmed =
             own.is_some() || reporters.len() >= 2 || reporters.contains(&Reporter::Trusted);
 
@@ -183,6 +191,7 @@ impl ErrorTable {
             (None, Some((_, series))) => Some((Suspicion::Past, series.reporter())),
             (None, None) => None,
         };
+
         let before = match suspect {
             Some(suspect) => self.suspects.insert(key, suspect),
             None => self.suspects.remove(&key),
@@ -205,9 +214,10 @@ impl ErrorTable {
                 let is_remembered = !is_short && now < series.reported_at + MEMORY;
                 has_instances && (is_remembered || series.is_current(now))
             });
-            observers.values().for_each(|it| *created.entry(it.creator).or_default() += 1);
+            observers.values().for_each(|series| *created.entry(series.creator).or_default() += 1);
             !observers.is_empty()
         });
+
         self.targets = targets;
         self.observers = created.values().sum();
         self.created = created;

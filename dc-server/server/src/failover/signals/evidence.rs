@@ -138,8 +138,9 @@ impl Evidence {
     /// the target's datacenter. Remote callers only count if there are no current local ones, because they do
     /// not see errors that come from the link between the datacenters.
     pub fn new(local: &[Observer], remote: &[Observer]) -> Self {
-        let has_callers = local.iter().any(|it| it.is_current && it.caller.is_some());
-        let remote = remote.iter().filter(|it| !has_callers || it.caller.is_none());
+        let has_callers =
+            local.iter().any(|observer| observer.is_current && observer.caller.is_some());
+        let remote = remote.iter().filter(|observer| !has_callers || observer.caller.is_none());
         Self { observers: local.iter().chain(remote).cloned().collect(), stored_rate: 0.0 }
     }
 
@@ -177,13 +178,13 @@ impl Evidence {
 
         // A quiet service needs minutes for its samples, so the first errors count here.
         let early_rate = |observer: &Observer| {
-            let rate = observer.latest().filter(|it| it.has_errors())?.rate();
+            let rate = observer.latest().filter(|sample| sample.has_errors())?.rate();
             let usual_rate = replaced.usual_rate(observer.caller.as_ref());
             (rate >= EARLY_RATE_MIN && is_clearly_worse(rate, usual_rate)).then_some(rate)
         };
         let lasting = failing.iter().map(|observer| observer.rate(FINDING_SAMPLES));
         let rate = lasting.chain(self.reporting().filter_map(early_rate)).reduce(f64::min)?;
-        let mut own = self.current().filter(|it| it.caller.is_none()).peekable();
+        let mut own = self.current().filter(|observer| observer.caller.is_none()).peekable();
         let is_contradicted = own.peek().is_some() && !own.any(Observer::has_errors);
         (!is_contradicted).then_some(ReceiverErrors::Claimed(rate))
     }
@@ -195,14 +196,15 @@ impl Evidence {
     }
 
     fn steadily_failing(&self) -> Vec<&Observer> {
-        self.current().filter(|it| it.fails_steadily(FINDING_SAMPLES)).collect()
+        self.current().filter(|observer| observer.fails_steadily(FINDING_SAMPLES)).collect()
     }
 
     /// Returns the last error rate that a caller has seen, or else that the service has reported about itself (`None`).
     fn usual_rate(&self, caller: Option<&Text>) -> f64 {
         let rate_of = |caller: Option<&Text>| {
-            let observers = self.observers.iter().filter(|it| it.caller.as_ref() == caller);
-            observers.map(|it| it.rate(SAMPLES_MAX)).reduce(f64::max)
+            let observers =
+                self.observers.iter().filter(|observer| observer.caller.as_ref() == caller);
+            observers.map(|observer| observer.rate(SAMPLES_MAX)).reduce(f64::max)
         };
         let stored = self.observers.is_empty().then_some(self.stored_rate);
         rate_of(caller).or_else(|| rate_of(None)).or(stored).unwrap_or(0.0)
@@ -212,16 +214,20 @@ impl Evidence {
     /// steadily in their last `samples` samples, if most callers agree and the errors are
     /// confirmed. Otherwise returns what is missing.
     pub fn lasting_errors(&self, samples: usize) -> Result<f64, Doubt> {
-        let failing = Vec::from_iter(self.current().filter(|it| it.fails_steadily(samples)));
-        let onset_ms = failing.iter().map(|it| it.samples[samples - 1].began_ms).max();
+        let failing =
+            Vec::from_iter(self.current().filter(|observer| observer.fails_steadily(samples)));
+        let onset_ms = failing.iter().map(|observer| observer.samples[samples - 1].began_ms).max();
         let onset_ms = onset_ms.ok_or(Doubt::NoErrors)?;
+
         // Count the callers that see no errors. A quiet caller whose last sample began before the errors does
         // not count.
         let dissent = self.voices(|last| !last.has_errors() && last.began_ms <= onset_ms);
         if dissent > 0 && self.voices(ErrorSample::has_errors) <= dissent {
             return Err(Doubt::NoMajority);
         }
-        let agreeing = Vec::from_iter(self.current().filter(|it| it.samples[0].has_errors()));
+
+        let agreeing =
+            Vec::from_iter(self.current().filter(|observer| observer.samples[0].has_errors()));
         let is_confirmed = self.is_confirmed(&failing, &agreeing);
         is_confirmed.then(|| lowest_rate(&failing, samples)).ok_or(Doubt::Unconfirmed)
     }
@@ -229,14 +235,16 @@ impl Evidence {
     /// Returns what has become of earlier errors. `has_recovered` judges an observer that has a completed sample.
     pub(super) fn outlook(&self, has_recovered: fn(&Observer) -> bool) -> Outlook {
         let (recovered, mut failing): (Vec<_>, Vec<_>) =
-            self.current().partition(|it| has_recovered(it));
+            self.current().partition(|observer| has_recovered(observer));
         if self.is_confirmed(&failing, &failing) {
             return Outlook::Errors(lowest_rate(&failing, SAMPLES_MAX));
         }
 
         // A new leader has no samples of quiet observers yet, so their first errors count here.
-        failing
-            .extend(self.reporting().filter(|it| it.open_sample.is_some_and(|it| it.errors > 0)));
+        failing.extend(
+            self.reporting()
+                .filter(|observer| observer.open_sample.is_some_and(|sample| sample.errors > 0)),
+        );
         if recovered.is_empty() || self.is_confirmed(&failing, &failing) {
             return Outlook::Undecided;
         }
@@ -254,22 +262,24 @@ impl Evidence {
     /// The errors must be reported by the service itself, or by a majority of callers that is more
     /// than a single ordinary token.
     pub(super) fn is_as_bad_as(&self, rate: f64, samples: usize, within: Duration) -> bool {
-        let is_bad = |it: &ErrorSample| it.has_errors() && it.rate() * CLEARLY_WORSE > rate;
-        let is_failing = |it: &&Observer| {
-            it.samples.get(..samples).is_some_and(|last| last.iter().all(is_bad))
-                && it.samples[0].began_ms <= millis(within)
+        let is_bad =
+            |sample: &ErrorSample| sample.has_errors() && sample.rate() * CLEARLY_WORSE > rate;
+        let is_failing = |observer: &&Observer| {
+            observer.samples.get(..samples).is_some_and(|last| last.iter().all(is_bad))
+                && observer.samples[0].began_ms <= millis(within)
         };
         let failing = Vec::from_iter(self.current().filter(is_failing));
+
         let callers = voices(failing.iter().copied());
         let is_confirmed =
-            callers >= 2 || failing.iter().any(|it| it.reporter == Reporter::Trusted);
-        failing.iter().any(|it| it.caller.is_none())
+            callers >= 2 || failing.iter().any(|observer| observer.reporter == Reporter::Trusted);
+        failing.iter().any(|observer| observer.caller.is_none())
             || (is_confirmed && callers > self.voices(|last| !is_bad(last)))
     }
 
     /// Returns whether any current observer has a sample that ended at most `within` ago.
     pub(super) fn has_sample(&self, within: Duration) -> bool {
-        self.current().any(|it| it.samples[0].ended_ms <= millis(within))
+        self.current().any(|observer| observer.samples[0].ended_ms <= millis(within))
     }
 
     fn reporting(&self) -> impl Iterator<Item = &Observer> {
@@ -289,10 +299,12 @@ impl Evidence {
     /// Returns whether errors are confirmed in one of the ways that the module documentation lists. `failing`
     /// are the observers that claim the errors, and `agreeing` all observers that see errors now.
     fn is_confirmed(&self, failing: &[&Observer], agreeing: &[&Observer]) -> bool {
-        let is_contradicted =
-            self.current().any(|it| it.caller.is_none() && !agreeing.contains(&it));
-        let needs_no_other = |it: &&Observer| {
-            it.caller.is_none() || (it.reporter == Reporter::Trusted && !is_contradicted)
+        let is_contradicted = self
+            .current()
+            .any(|observer| observer.caller.is_none() && !agreeing.contains(&observer));
+        let needs_no_other = |observer: &&Observer| {
+            observer.caller.is_none()
+                || (observer.reporter == Reporter::Trusted && !is_contradicted)
         };
         failing.iter().any(needs_no_other)
             || (!failing.is_empty() && voices(agreeing.iter().copied()) >= 2)
@@ -361,7 +373,7 @@ fn highest_rate(samples: &[ErrorSample]) -> f64 {
 
 impl TargetObservers {
     pub(super) fn has_errors(&self) -> bool {
-        self.observers.iter().any(|it| it.is_current && it.has_errors())
+        self.observers.iter().any(|observer| observer.is_current && observer.has_errors())
     }
 
     pub(super) fn has_samples(&self) -> bool {

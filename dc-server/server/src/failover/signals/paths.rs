@@ -115,8 +115,8 @@ impl PathTable {
             return true;
         }
 
-        let same_kind = || self.agents.values().filter(|it| it.is_server == agent.is_server);
-        let peers = same_kind().filter(|it| it.scope == *scope).count();
+        let same_kind = || self.agents.values().filter(|known| known.is_server == agent.is_server);
+        let peers = same_kind().filter(|known| known.scope == *scope).count();
         if peers >= AGENTS_PER_SCOPE_MAX || same_kind().count() >= AGENTS_MAX {
             if peers == 0 {
                 host::metrics::count_overflow("path_check_agents");
@@ -128,6 +128,7 @@ impl PathTable {
             let Some(replaced) = self.replaceable(scope, is_permitted) else { return false };
             self.agents.remove(&replaced);
         }
+
         self.next_rotation = now + ROTATION_INTERVAL;
         let admitted = CheckingAgent {
             scope: scope.clone(),
@@ -152,12 +153,16 @@ impl PathTable {
             let checkers = checkers(&self.agents, path);
             routes.values().all(|route| route.results.is_settled(&checkers))
         });
+
         let needed = self.paths.keys().filter(|path| scope.contains(&path.service));
         let denied = BTreeSet::from_iter(needed.filter(|path| !is_permitted(path)).cloned());
-        let peers = self.agents.iter().filter(|(_, it)| {
-            is_settled && !it.is_server && it.scope == *scope && denied.is_subset(&it.denied)
+        let peers = self.agents.iter().filter(|(_, agent)| {
+            is_settled
+                && !agent.is_server
+                && agent.scope == *scope
+                && denied.is_subset(&agent.denied)
         });
-        peers.min_by_key(|(_, it)| it.admitted_at).map(|(node, _)| node.clone())
+        peers.min_by_key(|(_, agent)| agent.admitted_at).map(|(node, _)| node.clone())
     }
 
     /// Notes which paths in the scope of an admitted agent its token does not permit, and returns one of
@@ -186,7 +191,7 @@ impl PathTable {
         let Some(agent) = self.agents.get_mut(node) else { return };
         let assigned_at = agent.assigned_at;
         let route = agent.assigned.remove(path);
-        if let Some(route) = route.and_then(|it| self.paths.get_mut(path)?.get_mut(&it)) {
+        if let Some(route) = route.and_then(|route| self.paths.get_mut(path)?.get_mut(&route)) {
             route.results.record(node, outcome, assigned_at, &checkers(&self.agents, path), now);
         }
     }
@@ -202,6 +207,7 @@ impl PathTable {
         if !self.agents.contains_key(node) {
             return Vec::new();
         }
+
         let mut wanted = Vec::new();
         for (path, routes) in &self.paths {
             let checkers = checkers(&self.agents, path);
@@ -210,6 +216,7 @@ impl PathTable {
             });
             wanted.extend(urgencies.min());
         }
+
         wanted.sort_unstable();
         let wanted = wanted.into_iter().take(PROBES_MAX);
         let mut assigned = Vec::from_iter(wanted.map(|(_, path, route)| (path.clone(), route)));
@@ -221,6 +228,7 @@ impl PathTable {
             }
             addresses.is_some()
         });
+
         if let Some(agent) = self.agents.get_mut(node) {
             agent.assigned_at = now;
             agent.assigned = assigned.iter().cloned().collect();
@@ -245,12 +253,12 @@ impl PathTable {
 
         // A route that nobody can test contradicts nothing, unless its callers are the only known ones.
         let is_used = |caller: &Option<Text>| {
-            caller.is_some() || routes.values().all(|it| it.caller.is_none())
+            caller.is_some() || routes.values().all(|route| route.caller.is_none())
         };
         let used_failure = failures.iter().find(|(_, caller)| is_used(caller));
         if let Some((failure, caller)) = used_failure {
             if failure.agents.is_empty()
-                || others.iter().all(|(it, _)| *it == PathVerdict::Unchecked)
+                || others.iter().all(|(verdict, _)| *verdict == PathVerdict::Unchecked)
             {
                 return PathVerdict::Failed(failure.clone());
             }
@@ -278,7 +286,7 @@ impl PathTable {
     pub(super) fn failed(&self) -> impl Iterator<Item = &ServicePath> {
         let paths = self.paths.iter();
         paths
-            .filter(|(_, routes)| routes.values().any(|it| it.results.has_failed()))
+            .filter(|(_, routes)| routes.values().any(|route| route.results.has_failed()))
             .map(|(path, _)| path)
     }
 
@@ -292,8 +300,9 @@ impl PathTable {
             if matches!(self.verdict(path), PathVerdict::Pending | PathVerdict::Unchecked) {
                 coverage.untested += 1;
                 coverage.denied +=
-                    usize::from(self.agents.values().any(|it| it.denied.contains(path)));
-                coverage.skipped += usize::from(routes.values().any(|it| it.results.is_skipped()));
+                    usize::from(self.agents.values().any(|agent| agent.denied.contains(path)));
+                coverage.skipped +=
+                    usize::from(routes.values().any(|route| route.results.is_skipped()));
             }
         }
         coverage

@@ -32,6 +32,7 @@ pub(super) fn probe(
         let state = view.state(dc);
         state.map(|state| query::healthy_addresses(state, dc, &lookup, wan)).unwrap_or_default()
     };
+
     let ServicePath { service, dc } = &path;
     let mut addresses = match route {
         PathRoute::Instances => healthy(dc, instances_lookup(service, false), wan),
@@ -39,10 +40,12 @@ pub(super) fn probe(
         PathRoute::Mesh(GatewayMode::Remote) => healthy(dc, gateway_lookup(false), true),
         PathRoute::Mesh(GatewayMode::Local) => healthy(view.home(), gateway_lookup(true), false),
     };
+
     addresses.retain(|(_, port)| *port != 0);
     addresses.sort_by_cached_key(|(host, port)| rank(u64::from(*port), host));
     addresses.dedup();
     addresses.truncate(ADDRESSES_MAX);
+
     let ca = view.rules().mesh_ca().get();
     let trust_domain = match route {
         PathRoute::Instances => Text::default(),

@@ -93,11 +93,13 @@ impl SignalRequests {
                 "path checks name more than {SCOPE_NAMES_MAX} services"
             )));
         }
+
         let view = self.failover.view();
         let access = self.context.request_access(request, authorizer);
         let node = fold(node);
         let now = self.failover.start.elapsed();
         let mut table = self.failover.signals.paths.lock();
+
         let host = view.rules().catalog().host(&node);
         let is_server = host.is_some_and(|host| host.instance(&CONSUL_SERVICE.into()).is_some());
         let is_permitted = |path: &ServicePath| access.may_read_service(&path.dc, &path.service);
@@ -105,6 +107,7 @@ impl SignalRequests {
         let denied = table.authorize(&node, is_permitted);
         let mut assignment =
             PathAssignment { probes: Vec::new(), is_spare, denied_in: denied.map(|path| path.dc) };
+
         for (path, outcome) in results.iter().take(PROBES_MAX) {
             table.record(&node, path, outcome, now);
         }
@@ -119,6 +122,7 @@ impl SignalRequests {
                 untranslated.iter().flat_map(|(host, port)| host.bytes().chain(port.to_be_bytes()));
             (!sample(wan).is_empty()).then(|| hash(bytes))
         };
+
         for (path, route) in table.assign(&node, addresses, now) {
             if route.has_gateway() && !probes_gateways {
                 table.record(&node, &path, &PathOutcome::Skipped, now);
@@ -205,10 +209,12 @@ impl SignalRequests {
         let all = rates.len();
         rates.retain(|rate| access.may_read_service(&rate.datacenter, &rate.service));
         let mut filtered = rates.len() < all;
+
         if !self.context.raft.is_leader() {
             let reason = "only its leader has the reports: ask without ?stale".to_owned();
             unknown.push(UnreachableDatacenter { datacenter: self.context.home.clone(), reason });
         }
+
         let mut others = self.context.remote_datacenters();
         others.retain(|dc| scope == FederationScope::Federation && !self.context.is_lost(dc));
         let request_to = |dc: &Datacenter| RpcRequest {
@@ -222,8 +228,11 @@ impl SignalRequests {
             }),
             ..request.clone()
         };
+
         for (datacenter, answer) in self.context.ask_datacenters(&others, request_to).await {
-            match answer.and_then(|it| Ok((decode::<ErrorRates>(&it)?, it.meta.filtered))) {
+            match answer
+                .and_then(|answer| Ok((decode::<ErrorRates>(&answer)?, answer.meta.filtered)))
+            {
                 Ok((remote, is_filtered)) => {
                     rates.extend(remote.rates);
                     filtered |= is_filtered;
@@ -233,15 +242,17 @@ impl SignalRequests {
                 }
             }
         }
-        rates.sort_by_cached_key(|it| {
-            let percent = u128::from(it.errors) * 100 / u128::from(it.requests.max(1));
+
+        rates.sort_by_cached_key(|rate| {
+            let percent = u128::from(rate.errors) * 100 / u128::from(rate.requests.max(1));
             (
                 std::cmp::Reverse(percent),
-                it.service.clone(),
-                it.datacenter.clone(),
-                it.callers.clone(),
+                rate.service.clone(),
+                rate.datacenter.clone(),
+                rate.callers.clone(),
             )
         });
+
         let window_seconds = STATUS_WINDOW.as_secs();
         let mut answer =
             self.context.federation_answer(1, &ErrorRates { window_seconds, rates, unknown })?;
@@ -254,8 +265,9 @@ impl SignalRequests {
         let signals = &self.failover.signals;
         let wanted = wanted.map(fold);
         let is_wanted = |key: &LimitKey| {
-            wanted.as_ref().is_none_or(|it| *it == key.0) && is_registered(&view, key)
+            wanted.as_ref().is_none_or(|service| *service == key.0) && is_registered(&view, key)
         };
+
         let mut notes = signals.notes.lock().clone();
         let row = |key: &LimitKey,
                    callers: Option<&Datacenter>,
@@ -270,10 +282,11 @@ impl SignalRequests {
             action: note.map(|note| note.to_string()),
             not_checked: counts.coverage.not_checked().map(str::to_owned),
         };
+
         let mut rates = Vec::new();
         let table = signals.errors.lock();
         for (key, recent) in
-            table.recent(self.failover.start.elapsed()).filter(|it| is_wanted(it.0))
+            table.recent(self.failover.start.elapsed()).filter(|entry| is_wanted(entry.0))
         {
             for (callers, counts) in [(Some(view.home()), recent.callers), (None, recent.instances)]
             {
@@ -282,6 +295,7 @@ impl SignalRequests {
                 );
             }
         }
+
         // The remaining notes are about targets without local reports, whose errors were reported in their
         // own datacenters. Add rows without numbers, so that the action is shown.
         let unreported = notes.into_iter().filter(|(key, _)| is_wanted(key));
@@ -304,14 +318,16 @@ impl SignalRequests {
             let state = self.context.raft.view().load();
             let is_wanted = |key: &LimitKey| service.is_empty() || key.0 == *service;
             let moves = state.caller_limits().all().filter(|(key, limit)| {
-                is_wanted(key) && limit.errors.is_some_and(|it| it.percent < 100)
+                is_wanted(key) && limit.errors.is_some_and(|errors| errors.percent < 100)
             });
             let mut keys = BTreeSet::from_iter(moves.map(|(key, _)| key.clone()));
             has_moved |= !keys.is_empty();
+
             // Also end the moves that wait for room. Otherwise they would begin in place of the ended ones.
             let notes = self.failover.signals.notes.lock().clone();
             let waiting = notes.into_iter().filter(|(_, note)| *note == MoveNote::TooManyMoves);
             keys.extend(waiting.map(|(key, _)| key).filter(is_wanted));
+
             let changes = Vec::from_iter(keys.into_iter().map(|key| {
                 let before = state.caller_limits().get(&key).cloned().unwrap_or_default();
                 LimitChange {
@@ -320,6 +336,7 @@ impl SignalRequests {
                     before,
                 }
             }));
+
             if self.store_limits(&changes).await? {
                 return Ok(has_moved);
             }

@@ -100,6 +100,7 @@ impl RouteResults {
         if assigned_at < self.addresses.1 {
             return;
         }
+
         let failures = self.failures_of(node);
         let result = match outcome {
             PathOutcome::Open => AgentResult::Open,
@@ -109,6 +110,7 @@ impl RouteResults {
                 error: error[..error.floor_char_boundary(ERROR_LEN_MAX)].into(),
             },
         };
+
         if (failures > 0) != matches!(result, AgentResult::Failed { .. }) {
             self.changed_at = now;
         }
@@ -122,23 +124,25 @@ impl RouteResults {
 
     /// Returns `None` if the results do not suffice for a new verdict.
     fn decide(&self, checkers: &[Checker<'_>]) -> Option<PathVerdict> {
-        let names =
-            |checkers: &[Checker<'_>]| Vec::from_iter(checkers.iter().map(|it| it.node.clone()));
+        let names = |checkers: &[Checker<'_>]| {
+            Vec::from_iter(checkers.iter().map(|checker| checker.node.clone()))
+        };
         let witnesses = self.preferred(checkers, 2);
-        if witnesses.iter().all(|it| self.failures_of(it.node) >= FAILURES_MIN) {
+        if witnesses.iter().all(|witness| self.failures_of(witness.node) >= FAILURES_MIN) {
             let error = self.error_of(witnesses.first()?.node)?.clone();
             return Some(PathVerdict::Failed(PathFailure { error, agents: names(&witnesses) }));
         }
 
-        let is_open = |it: &Checker<'_>| self.result_of(it.node) == Some(&AgentResult::Open);
+        let is_open =
+            |checker: &Checker<'_>| self.result_of(checker.node) == Some(&AgentResult::Open);
         let mut judges = self.preferred(checkers, 1);
         if judges.iter().all(is_open) {
             return Some(PathVerdict::Open);
         }
 
-        judges.retain(|it| self.failures_of(it.node) >= LASTING_FAILURES);
+        judges.retain(|judge| self.failures_of(judge.node) >= LASTING_FAILURES);
         let error = self.error_of(judges.first()?.node)?;
-        let other = witnesses.iter().find(|it| is_open(it))?.node;
+        let other = witnesses.iter().find(|witness| is_open(witness))?.node;
         let error =
             format!("{error}, from {}, although {other} can connect", names(&judges).join(", "));
         Some(PathVerdict::Failed(PathFailure { error: error.into(), agents: Vec::new() }))
@@ -158,15 +162,17 @@ impl RouteResults {
         witnesses.iter().find(|witness| witness.node == node)?;
 
         let failures = self.failures_of(node);
-        let is_open = |it: &Checker<'_>| self.result_of(it.node) == Some(&AgentResult::Open);
+        let is_open =
+            |checker: &Checker<'_>| self.result_of(checker.node) == Some(&AgentResult::Open);
         let needed = if self.has_failed() && !witnesses.iter().any(is_open) {
             FAILURES_MIN
         } else {
             LASTING_FAILURES
         };
+
         let probed_at = |node: &Text| self.results.get(node).map(|(at, _)| *at);
         match probed_at(node) {
-            None if witnesses.iter().any(|it| self.failures_of(it.node) > 0) => {
+            None if witnesses.iter().any(|witness| self.failures_of(witness.node) > 0) => {
                 Some(Urgency::Change)
             }
             None => Some(Urgency::FirstProbe),
@@ -174,8 +180,10 @@ impl RouteResults {
                 Some(Urgency::Change)
             }
             Some(at) => {
-                let is_next =
-                    witnesses.iter().filter_map(|it| probed_at(it.node)).all(|other| at <= other);
+                let is_next = witnesses
+                    .iter()
+                    .filter_map(|witness| probed_at(witness.node))
+                    .all(|other| at <= other);
                 (is_next && now >= self.due).then_some(Urgency::Routine(self.due))
             }
         }
@@ -199,7 +207,8 @@ impl RouteResults {
     }
 
     pub(super) fn verdict(&self, checkers: &[Checker<'_>]) -> PathVerdict {
-        let has_no_address = self.results.values().any(|(_, it)| *it == AgentResult::NoAddress);
+        let has_no_address =
+            self.results.values().any(|(_, result)| *result == AgentResult::NoAddress);
         if has_no_address || self.preferred(checkers, 1).is_empty() {
             PathVerdict::Unchecked
         } else {
@@ -219,20 +228,20 @@ impl RouteResults {
     /// Returns whether all agents have a result, and agree.
     pub(super) fn is_settled(&self, checkers: &[Checker<'_>]) -> bool {
         let judges = self.preferred(checkers, 1);
-        if self.is_skipped() && judges.iter().any(|it| !it.is_server) {
+        if self.is_skipped() && judges.iter().any(|judge| !judge.is_server) {
             return false;
         }
-        let failing = judges.iter().filter(|it| self.failures_of(it.node) > 0).count();
-        judges.iter().all(|it| self.results.contains_key(it.node))
+        let failing = judges.iter().filter(|judge| self.failures_of(judge.node) > 0).count();
+        judges.iter().all(|judge| self.results.contains_key(judge.node))
             && [0, judges.len()].contains(&failing)
     }
 
     /// Returns the client agents that may connect to the addresses, and the servers too if there are fewer than `count`.
     fn preferred<'a>(&self, checkers: &[Checker<'a>], count: usize) -> Vec<Checker<'a>> {
         let mut usable = checkers.to_vec();
-        usable.retain(|it| self.result_of(it.node) != Some(&AgentResult::Skipped));
-        if usable.iter().filter(|it| !it.is_server).count() >= count {
-            usable.retain(|it| !it.is_server);
+        usable.retain(|checker| self.result_of(checker.node) != Some(&AgentResult::Skipped));
+        if usable.iter().filter(|checker| !checker.is_server).count() >= count {
+            usable.retain(|checker| !checker.is_server);
         }
         usable
     }

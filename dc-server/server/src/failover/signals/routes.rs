@@ -74,14 +74,18 @@ impl MeshCallers {
             let caller = service.connect_service().unwrap_or_default();
             let own_mode = service.proxy.value("").and_then(GatewayMode::of);
             let upstreams = service.proxy.value("/Upstreams").into_iter().flat_map(items);
-            for upstream in upstreams.filter(|it| it["DestinationType"] != "prepared_query") {
+            for upstream in
+                upstreams.filter(|upstream| upstream["DestinationType"] != "prepared_query")
+            {
                 add(&upstream["DestinationName"], caller, GatewayMode::of(upstream).or(own_mode));
             }
         }
 
         for gateway in view.rules().config_entries().of_kind(INGRESS_GATEWAY) {
             let entry: Value = serde_json::from_str(&gateway.definition.body).unwrap_or_default();
-            for service in items(&entry["Listeners"]).flat_map(|it| items(&it["Services"])) {
+            for service in
+                items(&entry["Listeners"]).flat_map(|listener| items(&listener["Services"]))
+            {
                 add(&service["Name"], &gateway.definition.name, None);
             }
         }
@@ -110,11 +114,14 @@ impl MeshCallers {
             let decision =
                 intention::decide(&intentions, caller, &path.service, self.default_intention);
             // An intention without an action permits some HTTP requests.
-            if decision.is_allowed || decision.intention.is_some_and(|it| it.action.is_none()) {
+            if decision.is_allowed
+                || decision.intention.is_some_and(|intention| intention.action.is_none())
+            {
                 let mode = mode.or_else(|| mode_of_caller(view, caller, service)).or(configured);
                 routes.entry(route(mode)).or_insert_with(|| Some(caller.clone()));
-                has_named_caller |=
-                    decision.intention.is_some_and(|it| is_same_name(&it.source_name, caller));
+                has_named_caller |= decision
+                    .intention
+                    .is_some_and(|intention| is_same_name(&intention.source_name, caller));
             }
         }
         if has_named_caller {
@@ -122,7 +129,7 @@ impl MeshCallers {
         }
 
         // Anybody may have declared the other callers, so the service's own route is tested in any case.
-        let own_proxy = first_proxy(view.home()).map(|it| &it.service().value.proxy);
+        let own_proxy = first_proxy(view.home()).map(|instance| &instance.service().value.proxy);
         if own_proxy.is_none() && routes.is_empty() {
             routes.insert(PathRoute::Instances, None);
         }
@@ -141,7 +148,9 @@ fn mode_of_caller(view: &FederationView, caller: &str, upstream: &str) -> Option
     let entry = view.rules().config_entries().get(SERVICE_DEFAULTS, caller)?;
     let entry: Value = serde_json::from_str(&entry.definition.body).ok()?;
     let config = &entry["UpstreamConfig"];
-    let is_named = |it: &&Value| it["Name"].as_str().is_some_and(|it| is_same_name(it, upstream));
+    let is_named = |settings: &&Value| {
+        settings["Name"].as_str().is_some_and(|name| is_same_name(name, upstream))
+    };
     let named = items(&config["Overrides"]).find(is_named);
     named.into_iter().chain([&config["Defaults"], &entry]).find_map(GatewayMode::of)
 }
@@ -156,8 +165,9 @@ pub(super) fn paths_of(
 ) -> Vec<(ServicePath, PathRoutes)> {
     let plan = plan_subject(view, &FailoverSubject::service(service)).ok().flatten();
     let targets = plan.into_iter().flat_map(|(plan, _)| plan.targets);
-    let paths =
-        targets.filter_map(|it| Some(ServicePath { service: fold(&it.service), dc: it.dc? }));
+    let paths = targets
+        .filter_map(|target| Some(ServicePath { service: fold(&target.service), dc: target.dc? }));
+
     let could_answer = |ServicePath { service, dc }: &ServicePath| {
         let count = view.count(dc, &instances_lookup(service, false));
         view.health(dc).accepts_requests()
@@ -167,10 +177,11 @@ pub(super) fn paths_of(
     // Callers never look these up by their own names. They are tested as parts of the routes to other services.
     let is_proxy = |ServicePath { service, dc }: &ServicePath| {
         let mut instances =
-            view.state(dc).into_iter().flat_map(|it| it.catalog().instances(service));
+            view.state(dc).into_iter().flat_map(|state| state.catalog().instances(service));
         let kinds = [CONNECT_PROXY, MESH_GATEWAY, TERMINATING_GATEWAY];
         instances.all(|(_, instance)| kinds.contains(&&*instance.service().value.kind))
     };
+
     let with_routes = |path: ServicePath| {
         let routes = callers.routes(view, service, &path);
         (path, routes)

@@ -129,6 +129,7 @@ impl SignalRecorder {
                 }
                 continue;
             }
+
             let new = || LeaderMemory {
                 since: Instant::now(),
                 refreshed: None,
@@ -159,9 +160,11 @@ impl SignalRecorder {
                 .expire(|key| is_registered(&view, key), failover.start.elapsed());
             announcements.update_metrics(failover, &view);
         }
+
         let mut limits = self.path_limits(&view, memory);
         let notes = self.add_error_limits(&view, memory, &mut limits)?;
         self.add_error_rates(&view, memory, &mut limits);
+
         let change = |(key, after)| LimitChange { before: stored(&view, &key), key, after };
         let changes = Vec::from_iter(limits.into_iter().map(change));
         if self.requests.store_limits(&changes).await? {
@@ -199,6 +202,7 @@ impl SignalRecorder {
         let known = view.rules().caller_limits().all().filter(|(_, limit)| limit.path.is_some());
         let known = known
             .map(|((service, dc), _)| ServicePath { service: service.clone(), dc: dc.clone() });
+
         let mut limits = NewLimits::new();
         for path in known.chain(table.failed().cloned()) {
             let verdict = table.verdict(&path);
@@ -231,18 +235,20 @@ impl SignalRecorder {
             .rules()
             .caller_limits()
             .all()
-            .filter_map(|(key, it)| Some((key.clone(), it.errors?)));
+            .filter_map(|(key, limit)| Some((key.clone(), limit.errors?)));
         let mut moves: BTreeMap<_, _> = stored_moves.into_iter().collect();
         memory.moves.retain(|key, (seen, _)| moves.get(key) == Some(seen));
+
         let mut keys = self.requests.failing_targets();
         keys.extend(
             self.remote
                 .lock()
                 .values()
-                .filter(|(_, it)| it.has_errors())
-                .map(|(_, it)| it.key.clone()),
+                .filter(|(_, target)| target.has_errors())
+                .map(|(_, target)| target.key.clone()),
         );
         keys.extend(moves.keys().cloned());
+
         let mut notes = BTreeMap::new();
         let mut wanted = BTreeSet::new();
         let mut service_counts = BTreeMap::new();
@@ -256,6 +262,7 @@ impl SignalRecorder {
             });
             let (next, note) =
                 self.next_move(view, &key, known, unchanged_for, has_room, &mut wanted)?;
+
             // A new leader cannot know yet that reports have stopped.
             let grace = if note == Some(MoveNote::Unreported) { SILENCE_MAX } else { LEADER_GRACE };
             if next.is_none() && known.is_some() && memory.since.elapsed() < grace {
@@ -267,6 +274,7 @@ impl SignalRecorder {
                 moves.extend(next.map(|next| (key, next)));
             }
         }
+
         *self.wanted.lock() = wanted;
         Ok(notes)
     }
@@ -286,25 +294,31 @@ impl SignalRecorder {
         if !is_registered(view, key) {
             return Ok((None, None));
         }
+
         let subject = FailoverSubject::service(&key.0);
         let plan = plan_subject(view, &subject)?;
         let Some((plan, _)) = plan.filter(|(plan, _)| plan.policy.on_errors != ErrorResponse::Off)
         else {
             return Ok((None, None));
         };
+
         let candidates = Targets::new(view, &plan, &subject).all()?;
         let key_of = |Candidate { target, .. }: &Candidate| {
             (fold(&target.service), target.datacenter(view).clone())
         };
         let keys = Vec::from_iter(candidates.iter().map(key_of));
-        let Some(source) = keys.iter().position(|it| it == key) else { return Ok((None, None)) };
+        let Some(source) = keys.iter().position(|other| other == key) else {
+            return Ok((None, None));
+        };
         wanted.extend(keys.iter().map(|(service, _)| service.clone()));
+
         let evidence = Vec::from_iter(keys.iter().map(|key| self.evidence(key)));
-        let statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+        let statuses = Vec::from_iter(candidates.iter().map(|candidate| candidate.status));
         let is_reported = {
             let table = self.requests.failover.signals.errors.lock();
             keys.iter().any(|key| table.is_reported(key, self.requests.failover.start.elapsed()))
         };
+
         let facts = MoveFacts {
             policy: &plan.policy,
             statuses: &statuses,
@@ -326,7 +340,7 @@ impl SignalRecorder {
     ) {
         let failover = &self.requests.failover;
         let with_rate =
-            view.rules().caller_limits().all().filter(|(_, it)| it.failed_percent.is_some());
+            view.rules().caller_limits().all().filter(|(_, limit)| limit.failed_percent.is_some());
         let mut keys = BTreeSet::from_iter(with_rate.map(|(key, _)| key.clone()));
         memory.confirmed.retain(|key, _| keys.contains(key));
         keys.extend(self.requests.failing_targets());
@@ -372,6 +386,7 @@ impl SignalRecorder {
             if !context.raft.is_leader() || !follows_errors(&self.requests.failover.view()) {
                 continue;
             }
+
             let services = Vec::from_iter(self.wanted.lock().iter().take(TARGETS_MAX).cloned());
             let request_to = |dc: &Datacenter| RpcRequest {
                 dc: Some(dc.clone()),
@@ -379,18 +394,21 @@ impl SignalRecorder {
                     services: services.clone(),
                 }))
             };
+
             for (dc, answer) in
                 context.ask_datacenters(&context.remote_datacenters(), request_to).await
             {
-                let Ok(targets) = answer.and_then(|it| decode::<Vec<TargetObservers>>(&it)) else {
+                let Ok(targets) = answer.and_then(|answer| decode::<Vec<TargetObservers>>(&answer))
+                else {
                     continue;
                 };
+
                 let mut remote = self.remote.lock();
                 // Keep the samples that the answer lacks until they expire: a new leader in that datacenter has
                 // none yet.
                 for target in targets.into_iter().filter(|target| target.key.1 == dc) {
                     let had_samples =
-                        remote.get(&target.key).is_some_and(|(_, it)| it.has_samples());
+                        remote.get(&target.key).is_some_and(|(_, known)| known.has_samples());
                     if target.has_samples() || !had_samples {
                         remote.insert(target.key.clone(), (Instant::now(), target));
                     }
@@ -428,7 +446,7 @@ fn has_room(
     dc: &Datacenter,
     service_count: impl FnOnce() -> usize,
 ) -> bool {
-    let moved = || moves.iter().filter(|(_, it)| it.percent < 100);
+    let moved = || moves.iter().filter(|(_, error_move)| error_move.percent < 100);
     let from_there = moved().filter(|((_, source), _)| source == dc).count();
     moved().count() < MOVES_MAX && (from_there == 0 || from_there < service_count() / 2)
 }
@@ -436,8 +454,10 @@ fn has_room(
 /// Returns whether any policy reports errors or moves lookups because of them.
 fn follows_errors(view: &FederationView) -> bool {
     let resolvers = view.rules().config_entries().of_kind(SERVICE_RESOLVER);
-    let failovers =
-        resolvers.filter_map(|entry| entry.definition.resolver()).flat_map(|it| it.failovers());
-    let mut policies = view.default_policy().into_iter().chain(failovers.map(|(_, it)| &it.policy));
+    let failovers = resolvers
+        .filter_map(|entry| entry.definition.resolver())
+        .flat_map(|resolver| resolver.failovers());
+    let mut policies =
+        view.default_policy().into_iter().chain(failovers.map(|(_, failover)| &failover.policy));
     policies.any(|policy| policy.on_errors != ErrorResponse::Off)
 }

@@ -66,14 +66,18 @@ impl UsageRequests {
             operation: Operation::RemoteUsage { scope: FederationScope::Datacenter },
             ..request.clone()
         };
+
         let local = request_to(None);
         let (local, others) = tokio::join!(
             self.remote_usage(&local, FederationScope::Datacenter),
             self.context.ask_datacenters(&others, |dc| request_to(Some(dc)))
         );
-        let others = others.into_iter().map(|(dc, answer)| (dc, answer.and_then(|it| decode(&it))));
+
+        let others =
+            others.into_iter().map(|(dc, answer)| (dc, answer.and_then(|answer| decode(&answer))));
         let all = others.chain([(self.context.home.clone(), Ok(local))]);
-        all.map(|(dc, report)| (dc, report.map(Arc::new).map_err(|it| it.to_string()))).collect()
+        all.map(|(dc, report)| (dc, report.map(Arc::new).map_err(|error| error.to_string())))
+            .collect()
     }
 
     /// Answers [`Operation::RemoteUsage`] with the usage report of this server if `scope` is
@@ -106,9 +110,11 @@ impl UsageRequests {
         let earliest = self.context.link.earliest_expiry();
         usage.expiring_authority =
             (earliest.position != ChainPosition::Leaf).then(|| earliest.to_string());
+
         let state = self.context.raft.view().load();
         let limited = state.failovers().all().filter(|(_, failover)| failover.ignores_checks);
         usage.limited_services = limited.count();
+
         if self.context.raft.is_leader() {
             usage.traffic = self.traffic.totals(Instant::now());
             // Reports may name any service. They must not make this report too long to be sent.
@@ -118,8 +124,9 @@ impl UsageRequests {
             usage.dropped_errors = self.signals.dropped_errors();
             usage.paths = Some(self.signals.path_coverage());
             usage.waiting =
-                local_waits(&state, &self.context.home).map(|(_, it)| it.clone()).collect();
+                local_waits(&state, &self.context.home).map(|(_, target)| target.clone()).collect();
         }
+
         usage.intermediate_life_ms = state.mesh_ca().get().and_then(|ca| {
             let life =
                 ca.intermediate.validity.expires.0.saturating_sub(self.context.unix_time_ms());
@@ -147,7 +154,7 @@ impl UsageRequests {
         for (_, answer) in self.context.ask_local_servers(&request).await {
             // Skip a server that does not answer: its callers repeat their requests at other servers, which
             // record them.
-            if let Ok(other) = answer.and_then(|it| decode(&it)) {
+            if let Ok(other) = answer.and_then(|answer| decode(&answer)) {
                 usage.merge(other);
             }
         }
@@ -206,6 +213,7 @@ impl UsageRequests {
                 claims.entry(used.dc.clone()).or_default().push(claim);
             }
         }
+
         let home = &self.context.home;
         let local = claims.get(home).map(|claims| (home.clone(), self.held_locks(claims)));
         let remote: Vec<Datacenter> = claims.keys().filter(|dc| *dc != home).cloned().collect();
@@ -216,11 +224,12 @@ impl UsageRequests {
             operation: Operation::HeldLocks { sessions_and_keys: claims[dc].clone() },
             ..request.clone()
         };
+
         let mut ended = BTreeSet::new();
         for (dc, answer) in
             self.context.ask_datacenters(&remote, request_to).await.into_iter().chain(local)
         {
-            let held: Vec<bool> = answer.and_then(|it| decode(&it)).unwrap_or_default();
+            let held: Vec<bool> = answer.and_then(|answer| decode(&answer)).unwrap_or_default();
             let over = claims[&dc].iter().zip(held).filter(|(_, is_held)| !is_held);
             ended.extend(over.map(|(claim, _)| claim.clone()));
         }

@@ -29,6 +29,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 pub fn open(path: PathBuf, failover: Arc<Failover>) -> impl Future<Output = ()> {
     let file = SavedFile::new(Some(path), "what callers use", LEN_MAX);
     failover.usage().restore(file.load());
+
     async move {
         let mut saved_version = failover.usage().version();
         let mut saved_at = Instant::now();

@@ -25,11 +25,12 @@ use crate::failover::{
 pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<PendingReturn> {
     let policy = &decision.plan.policy;
     let candidates = &decision.candidates;
-    let statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
+    let statuses = Vec::from_iter(candidates.iter().map(|candidate| candidate.status));
     let left = (0..candidates.len()).filter(|at| candidates[*at].stored.is_some());
     let (complete, incomplete): (Vec<_>, Vec<_>) =
         left.partition(|at| statuses[*at].is_complete(policy));
     let at = *complete.first().or(incomplete.first())?;
+
     let datacenter = |at: usize| candidates[at].target.datacenter(view);
     let dc = datacenter(at);
     let status = &statuses[at];
@@ -37,6 +38,7 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
     let present = ceilings(policy, &statuses)[at];
     let lacks_evidence = status.evidence == Evidence::Awaited
         || (status.evidence == Evidence::Missing && complete.is_empty());
+
     let text = if lacks_evidence {
         format!("lookups move back when the instances in {dc} are confirmed")
     } else if !status.reachable {
@@ -61,6 +63,7 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
     } else {
         delay(policy, status, stored)
     };
+
     Some(PendingReturn {
         text,
         incomplete: incomplete.into_iter().map(datacenter).cloned().collect(),
@@ -83,6 +86,7 @@ fn shortage(
         MinHealthy::Percent(percent) => (1, part(status.normal, percent)),
     };
     let weight = weight.max(part(status.normal, policy.return_healthy.0));
+
     let each = (total_weight / total.max(1) as u64).max(1);
     let is_even = total_weight == each * total as u64
         && healthy_weight == each * healthy as u64
@@ -92,6 +96,7 @@ fn shortage(
             "lookups move back when the weights of the healthy instances in {dc} add up to {weight} (now {healthy_weight})"
         );
     }
+
     let required = if is_even { instances.max(weight.div_ceil(each)) } else { instances };
     if required == 1 {
         return format!("lookups move back when {dc} has a healthy instance");

@@ -28,6 +28,7 @@ pub fn report(
     for service in available_weights.keys() {
         reports.entry(service.to_lowercase()).or_insert_with(|| empty_report(service));
     }
+
     for DatacenterForecast { datacenter, services, lookups } in callers {
         for forecast in services.iter().chain(lookups) {
             let name = &forecast.service;
@@ -39,15 +40,17 @@ pub fn report(
             list.push(CallerReport { datacenter: datacenter.clone(), outcome, answers });
         }
     }
+
     let services = reports.into_values().filter_map(|report| {
         let places = available_weights.get(&report.service);
         let only_in_lost = places.is_some_and(|at| at.keys().all(|dc| lost.contains(dc)));
         with_outcome(report, overload, only_in_lost)
     });
     let services: Vec<ServiceReport> = services.collect();
+
     let with = |outcome: LookupOutcome| {
-        let found = services.iter().filter(move |it| it.outcome == outcome);
-        found.map(|it| it.service.clone()).collect::<Vec<_>>()
+        let found = services.iter().filter(move |report| report.outcome == outcome);
+        found.map(|report| report.service.clone()).collect::<Vec<_>>()
     };
     FailoverReport {
         lost: lost.to_vec(),

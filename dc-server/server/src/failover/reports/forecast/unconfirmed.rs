@@ -21,7 +21,7 @@ pub(super) fn add_substitutes(
     for group in list(view, after_loss, None) {
         if known
             .iter()
-            .all(|it| (&it.datacenter, &it.service) != (&group.datacenter, &group.service))
+            .all(|other| (&other.datacenter, &other.service) != (&group.datacenter, &group.service))
         {
             known.push(group);
         }

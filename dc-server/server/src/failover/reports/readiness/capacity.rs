@@ -40,16 +40,19 @@ pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Op
     let measured = facts.measured_use.get(&fold(name));
     let use_in =
         |dc: &Datacenter| measured.and_then(|uses| uses.get(dc)).map(|percent| f64::from(*percent));
-    let busiest = receivers.iter().filter_map(|it| use_in(it.dc)).reduce(f64::max);
+    let busiest = receivers.iter().filter_map(|receiver| use_in(receiver.dc)).reduce(f64::max);
+
     // Returns the receiver's use after the loss and the present use of the lost instances, in percent. If
     // only one of the two datacenters is measured, both are assumed to be equally busy. If neither is, both
     // count as busy as the busiest receiver, so that all receivers can be compared.
-    let use_then = |it: &Receiver<'_>| {
-        let moved = use_in(facts.dc).or(use_in(it.dc)).or(busiest)?;
-        Some((use_in(it.dc).unwrap_or(moved) + moved * it.added, moved))
+    let use_then = |receiver: &Receiver<'_>| {
+        let moved = use_in(facts.dc).or(use_in(receiver.dc)).or(busiest)?;
+        Some((use_in(receiver.dc).unwrap_or(moved) + moved * receiver.added, moved))
     };
-    let load = |it: &Receiver<'_>| use_then(it).map_or(it.added, |(percent, _)| percent);
+    let load =
+        |receiver: &Receiver<'_>| use_then(receiver).map_or(receiver.added, |(percent, _)| percent);
     let worst = receivers.iter().max_by(|one, other| load(one).total_cmp(&load(other)))?;
+
     let max = (100.0 / (1.0 + worst.added) + 1e-9) as u8;
     let (answer, text) = match use_then(worst) {
         Some((then, now)) => (
@@ -62,6 +65,7 @@ pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Op
         ),
         None => (Readiness::Yes, format!("if it uses less than {max} % of its capacity now")),
     };
+
     let text = if worst.lookup.is_empty() { text } else { format!("{text} ({})", worst.lookup) };
     let text = match facts.traffic.get(&fold(name)) {
         Some(traffic) => format!(
@@ -71,6 +75,7 @@ pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Op
         ),
         None => text,
     };
+
     let finding = Finding::new(answer, ReadinessRule::Capacity, name, &text);
     Some(Finding { use_max: use_then(worst).is_none().then_some(max), ..finding })
 }
@@ -81,32 +86,38 @@ pub(super) fn finding(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> Op
 fn receivers<'a>(facts: &ReadinessFacts<'a>, service: &'a ServiceReport) -> Vec<Receiver<'a>> {
     let weights = facts.weights.get(&service.service);
     let here = weights.and_then(|weights| weights.get(facts.dc)).map(|weight| *weight as f64);
-    let is_user =
-        |it: &&CallerReport| it.answers.uses(facts.dc.as_str()) || it.answers.has_left(facts.dc);
+    let is_user = |caller: &&CallerReport| {
+        caller.answers.uses(facts.dc.as_str()) || caller.answers.has_left(facts.dc)
+    };
     // Lookups of the whole service come last, so that they are named if a selection is just as bad.
-    let selections = service.lookups.iter().filter(|it| !it.answers.proxies);
+    let selections = service.lookups.iter().filter(|caller| !caller.answers.proxies);
     let users: Vec<_> = selections.chain(&service.callers).filter(is_user).collect();
+
     let mut receivers = Vec::new();
     for caller in &users {
-        let drained = caller.answers.drained.as_ref().map_or(&[][..], |it| &it.instances);
+        let drained = caller.answers.drained.as_ref().map_or(&[][..], |drained| &drained.instances);
         let groups = if caller.datacenter == *facts.dc { drained } else { &caller.answers.then };
+
         // Only the increase of a receiver's share is load that moves. If a drain has already moved the
         // lookups, the whole share counts.
         let now = if caller.answers.uses(facts.dc.as_str()) { &*caller.answers.now } else { &[] };
         let increase = |group: &AnsweringInstances| {
-            let is_same = |it: &&AnsweringInstances| {
-                it.datacenter == group.datacenter && it.service == group.service
+            let is_same = |other: &&AnsweringInstances| {
+                other.datacenter == group.datacenter && other.service == group.service
             };
-            let before = now.iter().find(is_same).map_or(0.0, |it| it.share_among(now));
+            let before = now.iter().find(is_same).map_or(0.0, |known| known.share_among(now));
             (group.share_among(groups) - before).max(0.0)
         };
+
         let lookup = &*caller.answers.lookup;
         let is_selection = !lookup.is_empty() || selects_part(facts, &caller.answers, groups);
         // A redirect to a whole service needs no finding of its own: the destination service is checked itself.
         let moving =
             if is_selection { Some(selected_capacity(&caller.answers, facts.dc)) } else { here };
         let Some(moving) = moving else { continue };
-        let groups = || groups.iter().filter(|it| it.datacenter != *facts.dc && increase(it) > 0.0);
+
+        let groups =
+            || groups.iter().filter(|group| group.datacenter != *facts.dc && increase(group) > 0.0);
         let all: f64 = groups().map(increase).sum();
         for group in groups() {
             let whole =
@@ -119,7 +130,7 @@ fn receivers<'a>(facts: &ReadinessFacts<'a>, service: &'a ServiceReport) -> Vec<
 
     let is_whole = |caller: &&CallerReport| caller.answers.lookup.is_empty();
     if let Some((weights, here)) = weights.zip(here)
-        && receivers.iter().all(|it| !it.lookup.is_empty())
+        && receivers.iter().all(|receiver| !receiver.lookup.is_empty())
         && users.iter().any(is_whole)
     {
         let others = || weights.iter().filter(|(dc, _)| !facts.failover.lost.contains(dc));
@@ -154,6 +165,6 @@ fn selected_capacity(answers: &Answers, dc: &Datacenter) -> f64 {
     // Servers of earlier versions report no sizes.
     sizes
         .map(|size| size.healthy as f64)
-        .chain(answering.map(|it| it.capacity()))
+        .chain(answering.map(|group| group.capacity()))
         .fold(0.0, f64::max)
 }

@@ -28,8 +28,9 @@ const WAITING_MIN: u64 = 30;
 const QUICK_LATENCY_MS: f64 = 1000.0;
 
 pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> BTreeSet<Finding> {
-    let is_user =
-        |it: &&CallerReport| it.answers.uses(facts.dc.as_str()) || it.answers.has_left(facts.dc);
+    let is_user = |caller: &&CallerReport| {
+        caller.answers.uses(facts.dc.as_str()) || caller.answers.has_left(facts.dc)
+    };
     let mut findings = BTreeSet::new();
     for CallerReport { datacenter: callers, answers, .. } in service.all_lookups().filter(is_user) {
         for FailedPath { datacenter, error, .. } in &answers.failed_paths {
@@ -45,10 +46,13 @@ pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> B
                 ));
             }
         }
+
         let replaced = evidence(facts, callers, &service.service, facts.dc);
-        let receivers =
-            answers.then.iter().chain(answers.drained.iter().flat_map(|it| &it.instances));
-        for receiver in receivers.filter(|it| it.datacenter != *facts.dc) {
+        let receivers = answers
+            .then
+            .iter()
+            .chain(answers.drained.iter().flat_map(|drained| &drained.instances));
+        for receiver in receivers.filter(|group| group.datacenter != *facts.dc) {
             let evidence = evidence(facts, callers, &receiver.service, &receiver.datacenter);
             if let Some(errors) = evidence.errors_beyond(&replaced) {
                 findings.insert(errors_finding(&service.service, &receiver.datacenter, errors));
@@ -71,16 +75,20 @@ fn unanswered_requests(
     let totals = |dc: &Datacenter| Some(&facts.usage.get(dc)?.as_ref().ok()?.traffic);
     let inbound =
         |dc: &Datacenter, service: &Text| Some(totals(dc)?.inbound.get(&fold(service))?.1);
-    let is_piling_up = |it: &Traffic| {
-        it.open_connections >= WAITING_MIN && it.per_minute > 0 && it.counts.is_empty()
+
+    let is_piling_up = |traffic: &Traffic| {
+        traffic.open_connections >= WAITING_MIN
+            && traffic.per_minute > 0
+            && traffic.counts.is_empty()
     };
     let own = inbound(dc, receiver).filter(is_piling_up);
     let sent =
         || totals(callers)?.outbound.get(dc)?.get(&fold(receiver)).copied().filter(is_piling_up);
     let waiting = own.or_else(sent)?.open_connections;
 
-    let usual_latency = inbound(facts.dc, service).and_then(|it| it.counts.latency_ms());
-    let is_confirmed = own.is_some() && usual_latency.is_some_and(|it| it < QUICK_LATENCY_MS);
+    let usual_latency = inbound(facts.dc, service).and_then(|traffic| traffic.counts.latency_ms());
+    let is_confirmed =
+        own.is_some() && usual_latency.is_some_and(|latency| latency < QUICK_LATENCY_MS);
     let rule = if is_confirmed { ReadinessRule::Unconfirmed } else { ReadinessRule::Errors };
     let text = format!(
         "its instances in {dc} would take over, and have {waiting} open requests but answer none"
@@ -110,6 +118,7 @@ fn errors_finding(service: &str, dc: &Datacenter, errors: ReceiverErrors) -> Fin
             ),
         ),
     };
+
     Finding::new(
         answer,
         rule,
@@ -150,11 +159,16 @@ pub(super) fn unreported_errors(facts: &ReadinessFacts<'_>) -> Vec<String> {
     let traffic =
         BTreeMap::from_iter(facts.usage.keys().map(|dc| (dc, traffic_to(dc, facts.usage))));
     let has_requests = |dc: &Datacenter, service: &Text| {
-        traffic.get(dc).and_then(|it| it.get(&fold(service))).is_some_and(|it| it.per_minute > 0)
+        traffic
+            .get(dc)
+            .and_then(|services| services.get(&fold(service)))
+            .is_some_and(|sum| sum.per_minute > 0)
     };
-    for service in facts.failover.services.iter().filter(|it| has_requests(facts.dc, &it.service)) {
+    for service in
+        facts.failover.services.iter().filter(|report| has_requests(facts.dc, &report.service))
+    {
         let mut receivers = service.all_lookups().flat_map(|caller| &caller.answers.then);
-        if receivers.any(|it| !has_requests(&it.datacenter, &it.service)) {
+        if receivers.any(|group| !has_requests(&group.datacenter, &group.service)) {
             let gap = "errors of instances that would take over, because no requests to them are reported";
             gaps.entry(gap).or_default().insert(service.service.clone());
         }
@@ -196,6 +210,7 @@ pub(super) fn untested_paths(facts: &ReadinessFacts<'_>) -> Vec<String> {
             Ok(_) | Err(_) => {}
         }
     }
+
     let datacenters = match &*without_agents {
         [] => return texts,
         _ if facts.usage.len() == 1 => return texts,

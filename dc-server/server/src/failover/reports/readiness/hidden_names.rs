@@ -22,6 +22,7 @@ pub(crate) fn hide_in_findings(dc: &Datacenter, findings: &mut [Finding], access
             // The text of a failed path names addresses and nodes.
             "callers cannot reach instances that would take over".clone_into(&mut finding.text);
         }
+
         if is_hidden {
             finding.subject = HIDDEN.into();
             if finding.rule == ReadinessRule::Nowhere {
@@ -29,6 +30,7 @@ pub(crate) fn hide_in_findings(dc: &Datacenter, findings: &mut [Finding], access
                 "has lookups that cannot move".clone_into(&mut finding.text);
             }
         }
+
         if access.here().view(&[Resource::Service, Resource::Query, Resource::Key]) != 0 {
             finding.examples.clear();
         }

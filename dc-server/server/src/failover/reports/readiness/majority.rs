@@ -31,6 +31,7 @@ pub(super) fn without_datacenter(
     if dc.sites.contains(lost) {
         return (dc.name != *lost).then(|| without_site(dc, lost));
     }
+
     let unplaced =
         Vec::from_iter(dc.sites.iter().filter(|site| !datacenters.contains(site)).cloned());
     let is_beside_others = unplaced.len() < dc.sites.len();
@@ -39,12 +40,14 @@ pub(super) fn without_datacenter(
         let finding = finding(dc, Readiness::Yes, &text);
         return (is_beside_others && dc.name != *lost).then_some(finding);
     }
+
     let remains = dc.layout.as_ref().is_some_and(|layout| layout.remaining_without(&unplaced).1);
     let unplaced = names(&unplaced);
     if remains {
         let text = format!("has no site {lost}, and keeps its majority without {unplaced}");
         return Some(keeps_majority(dc, &text));
     }
+
     let text = format!(
         "its majority may depend on {unplaced}, and no datacenter has such a name: name each site after the \
          datacenter beside it"
@@ -66,6 +69,7 @@ fn without_site(dc: &StretchedDatacenter, site: &Site) -> Finding {
         }
         return finding(dc, Readiness::Unknown, &text);
     };
+
     let (remaining, is_majority) = layout.remaining_without(std::slice::from_ref(site));
     let all = layout.voters();
     let text = format!("its majority without the site {site}: {remaining} of {all} voters remain");

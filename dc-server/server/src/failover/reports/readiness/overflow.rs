@@ -14,7 +14,7 @@ pub(super) fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
         ];
         for (services, what) in tables {
             let is_affected = |service: &&_| {
-                facts.weights.get(*service).is_some_and(|it| it.contains_key(facts.dc))
+                facts.weights.get(*service).is_some_and(|places| places.contains_key(facts.dc))
             };
             let text = format!(
                 "the servers of {dc} get more {what} than they can remember, so some are not checked"

@@ -104,6 +104,7 @@ impl ReadinessRequests {
                 }
                 None => self.all_reports(request).await?,
             };
+
             for ReadinessReport { datacenter, findings, practised, .. } in &mut reports {
                 hide_in_findings(datacenter, findings, &access);
                 if let Some(result) =
@@ -112,6 +113,7 @@ impl ReadinessRequests {
                     hide(&mut result.reason);
                 }
             }
+
             let index = content_index(&reports);
             let next = Instant::now() + REPORT_LIFE;
             match waits {
@@ -127,12 +129,14 @@ impl ReadinessRequests {
         if let Some(reports) = self.recent_reports() {
             return Ok(reports);
         }
+
         let datacenters = self.context.require_federation()?.datacenters();
         let facts = self.federation_facts(request).await?;
         let report = |(dc, _)| {
             let facts = &facts;
             async move { self.readiness_report(request, &dc, facts).await }
         };
+
         let reports = stream::iter(datacenters).map(report).buffered(PARALLEL_REPORTS);
         let reports: Vec<ReadinessReport> = reports.try_collect().await?;
         *self.cached.lock() = Some((Instant::now(), reports.clone()));
@@ -187,11 +191,14 @@ impl ReadinessRequests {
         let mut usage = self.usage.remote_usage_by_datacenter(request).await;
         self.usage.remove_ended_locks(request, &mut usage).await;
         let stretched = self.context.stretched_datacenters().await;
+
         let view = self.failover.view();
         let mut measured_use = MeasuredUse::new();
         let weights = in_place(|| {
             for dc in view.datacenters() {
-                dc.state.iter().for_each(|it| add_measured_use(&dc.name, it, &mut measured_use));
+                dc.state
+                    .iter()
+                    .for_each(|state| add_measured_use(&dc.name, state, &mut measured_use));
             }
             available_weights(&view, None)
         })?;
@@ -249,8 +256,10 @@ impl ReadinessRequests {
         let home = &self.context.home;
         let federation = self.context.federation.iter();
         let all = federation.flat_map(|federation| federation.datacenters());
+
         let others = all.filter(|(name, _)| name != dc).map(|(name, verdict)| {
-            let is_beside = stretched.iter().any(|it| it.name == name && it.sites.contains(dc));
+            let is_beside =
+                stretched.iter().any(|other| other.name == name && other.sites.contains(dc));
             let problem = problem(&verdict, self.drain_state(&name), is_beside);
             let data_age = if name == *home {
                 Some(self.context.raft.last_contact())
@@ -260,6 +269,7 @@ impl ReadinessRequests {
             let usage = usage.get(&name).cloned().unwrap_or_else(|| Err("no answer".to_owned()));
             OtherDatacenter { name, problem, data_age, usage }
         });
+
         let absent =
             self.forecasts.absent_drained_datacenters().into_iter().filter(|name| name != dc);
         let absent = absent.map(|name| OtherDatacenter {
@@ -352,6 +362,7 @@ fn add_measured_use(dc: &Datacenter, state: &CurrentState, measured: &mut Measur
             }
         }
     }
+
     for (service, percents) in uses {
         let sum: usize = percents.iter().map(|percent| usize::from(*percent)).sum();
         let average = u8::try_from(sum / percents.len()).unwrap_or(u8::MAX);

@@ -27,6 +27,7 @@ pub async fn watch_readiness(requests: Arc<ReadinessRequests>, federation: Feder
         // Each datacenter asks all others, so many of them have to ask less often.
         let count = u32::try_from(federation.datacenters().len()).unwrap_or(u32::MAX);
         sleep(READINESS_INTERVAL * count.max(3)).await;
+
         let is_leader = requests.context.raft.is_leader();
         let skips = requests.failover.view().largest_catalog_len() / READINESS_SERVICES;
         if is_leader && skipped < skips {
@@ -34,11 +35,13 @@ pub async fn watch_readiness(requests: Arc<ReadinessRequests>, federation: Feder
             continue;
         }
         skipped = 0;
+
         let value = if is_leader {
             requests.own_readiness().await.unwrap_or(Readiness::Unknown)
         } else {
             Readiness::Unknown
         };
+
         let value = match value {
             Readiness::Yes => 1.0,
             Readiness::No => 0.0,

@@ -34,8 +34,9 @@ pub(super) fn finding(
     let is_needed = |group: &&UnconfirmedInstances| {
         let mut receivers = remaining().flat_map(|caller| &caller.answers.then);
         group.datacenter != *facts.dc
-            && (has_no_answer || receivers.any(|it| it.datacenter == group.datacenter))
+            && (has_no_answer || receivers.any(|receiver| receiver.datacenter == group.datacenter))
     };
+
     let is_only_here = places().all(|dc| dc == facts.dc);
     let group =
         groups().find(is_needed).or(own.filter(|_| !is_lost && (has_no_answer || is_only_here)))?;

@@ -71,6 +71,36 @@ pub struct DrainFacts {
 /// Returns the next version of a drain at `now_ms`, in milliseconds since 1970; `None` if nothing is to
 /// change yet.
 pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<DatacenterDrain> {
+    let next = advance(drain, facts, now_ms)?;
+    assert_step(drain, &next, facts);
+    Some(next)
+}
+
+/// Asserts what holds for each change by the coordinator. `before` may come from another datacenter, so nothing is
+/// assumed about it.
+fn assert_step(before: &DatacenterDrain, next: &DatacenterDrain, facts: &DrainFacts) {
+    debug_assert!(next.supersedes(before), "a step supersedes the drain that it continues");
+    debug_assert!(next.is_active() || next.share == 0, "a drain only ends with a share of 0");
+
+    let is_returning = before.state == DrainState::Returning;
+    if next.share > before.share {
+        debug_assert!(!is_returning, "the share never rises during a return");
+        debug_assert!(before.paused.is_empty(), "the share never rises during a pause");
+        debug_assert!(facts.shortages.is_empty(), "the share never rises while receivers fail");
+        debug_assert!(
+            before.over_ms == 0 || next.share - before.share <= STEP_PERCENT,
+            "the share of a gradual drain rises by one step at most"
+        );
+    }
+    if is_returning && next.share < before.share {
+        debug_assert!(
+            may_return(before, facts) || facts.is_removed || facts.is_gone,
+            "a return only continues while the datacenter can take lookups, or no longer exists"
+        );
+    }
+}
+
+fn advance(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<DatacenterDrain> {
     if !drain.is_active() {
         return None;
     }
@@ -224,6 +254,20 @@ pub fn apply(
     now_ms: u64,
 ) -> Result<DatacenterDrain, String> {
     let known = known.cloned().unwrap_or_else(|| DatacenterDrain::new(dc.clone()));
+    let next = apply_to(known.clone(), change, by, catalog_index, now_ms)?;
+
+    debug_assert!(next.supersedes(&known), "a request supersedes the drain that it changes");
+    debug_assert!(next.share <= known.share, "only the steps of the coordinator raise the share");
+    Ok(next)
+}
+
+fn apply_to(
+    known: DatacenterDrain,
+    change: &DrainChange,
+    by: &str,
+    catalog_index: u64,
+    now_ms: u64,
+) -> Result<DatacenterDrain, String> {
     if let DrainChange::Start(options) = change {
         return start(interrupt_practice(known, catalog_index, now_ms), options, by, now_ms);
     }
@@ -231,6 +275,7 @@ pub fn apply(
         return accept(known, finding, reason.as_deref(), now_ms);
     }
 
+    let dc = &known.datacenter;
     let drain = Some(&known)
         .filter(|drain| drain.is_active())
         .ok_or_else(|| format!("{dc} is not drained"))?;

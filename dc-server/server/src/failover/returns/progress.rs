@@ -98,7 +98,17 @@ pub fn advance(
             timers.memory.next_steps.remove(&candidate.name);
         }
     }
-    next.into_iter().flatten().collect()
+
+    let next = Vec::from_iter(next.into_iter().flatten());
+    debug_assert!(
+        timers
+            .memory
+            .next_steps
+            .keys()
+            .all(|name| next.iter().any(|stored| stored.target == *name)),
+        "only a stored ceiling has a timer for its next step"
+    );
+    next
 }
 
 /// Returns the hold-down time of a target, which doubles with each relapse: a `hold_down` of 30 s becomes 60,
@@ -258,7 +268,19 @@ impl Timers<'_> {
             _ if status.is_urgent && !needs_permission(self.policy, &next) => next.percent = limit,
             _ => next = self.raise(next, limit),
         }
+
         debug_assert!(next.percent <= limit, "a stored ceiling is never above the present one");
+        if stored.as_ref().is_some_and(|before| next.percent > before.percent) {
+            debug_assert!(is_complete, "a ceiling only rises while its target is complete");
+            debug_assert!(
+                status.evidence != Evidence::Awaited,
+                "a ceiling never rises while the confirmation of its instances is awaited"
+            );
+            debug_assert!(
+                next.cause == CeilingCause::Errors || !needs_permission(self.policy, &next),
+                "a manual return only begins with the permission of an operator"
+            );
+        }
         (next.percent < 100).then_some(next)
     }
 

@@ -7,8 +7,7 @@ use flate2::{Compression, bufread::DeflateDecoder, write::DeflateEncoder};
 /// Compresses with the fastest level.
 pub fn deflate(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
-    // Writing to memory can't fail.
-    encoder.write_all(bytes).and_then(|()| encoder.finish()).unwrap_or_default()
+    encoder.write_all(bytes).and_then(|()| encoder.finish()).expect("writing to memory cannot fail")
 }
 
 /// Fails if the bytes are invalid, or stand for more than `len_max` bytes.

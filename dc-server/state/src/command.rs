@@ -97,9 +97,8 @@ pub fn is_optional(kind: u16) -> bool {
 impl LogCommand {
     /// Encodes an operation, with the ID of the request for it.
     pub fn new(request: Option<RequestId>, op: &WriteOp) -> Self {
-        // Encoding plain maps of numbers, text and bytes cannot fail. If it ever did, every server
-        // would reject the empty body.
-        let body = msgpack::encode(op).unwrap_or_default();
+        let body = msgpack::encode(op)
+            .expect("MessagePack can encode all maps of numbers, text and bytes");
         let has_locks = |ops: &[TxnOp]| ops.iter().any(|op| matches!(op, TxnOp::Lock(_)));
         let kind = match op {
             WriteOp::Txn { ops } if has_locks(ops) => TXN_WITH_LOCKS,

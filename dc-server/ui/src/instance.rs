@@ -125,7 +125,7 @@ async fn policy(cx: &Context<'_>, name: &str) -> Markup {
         Ok(Some(entry)) => html! {
             details #policy {
                 summary { "Failover policy (service-resolver)" }
-                pre { (serde_json::to_string_pretty(&entry).unwrap_or_default()) }
+                pre { (format!("{entry:#}")) }
             }
         },
     }

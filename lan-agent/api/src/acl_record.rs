@@ -201,9 +201,7 @@ impl LoginRecord {
 }
 
 fn to_text(record: &impl Serialize) -> Text {
-    let text = serde_json::to_string(record);
-    assert!(text.is_ok(), "maps with text keys can always be encoded: {text:?}");
-    text.unwrap_or_default().into()
+    serde_json::to_string(record).expect("maps with text keys can always be encoded").into()
 }
 
 /// The error contains no values of the record, which may be secret.

@@ -11,8 +11,9 @@ use serde_json::ser::{CharEscape, Formatter};
 
 /// Appends a value. It must consist of texts, numbers, lists, and maps with texts as keys.
 pub fn write(out: &mut Vec<u8>, value: &(impl Serialize + ?Sized)) {
-    let written = value.serialize(&mut serde_json::Serializer::with_formatter(out, GoFormatter));
-    assert!(written.is_ok(), "such values can always be encoded: {written:?}");
+    value
+        .serialize(&mut serde_json::Serializer::with_formatter(out, GoFormatter))
+        .expect("JSON can encode texts, numbers, lists, and maps with text keys");
 }
 
 /// Appends a text. This is much faster than [`write()`] if no character needs an escape.

@@ -155,7 +155,7 @@ fn prune_records(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
     {
         row.checks.retain(|check| *check.id != *SERF_HEALTH);
     }
-    msgpack::encode(&remaining).ok().map(Bytes::from)
+    Some(msgpack::encode(&remaining).expect("decoded rows can be encoded again").into())
 }
 
 fn prune_query_json(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
@@ -173,7 +173,7 @@ fn prune_query_result(body: &[u8], known_failures: &KnownFailures) -> Option<Byt
     if result.instances.len() == count {
         return None;
     }
-    msgpack::encode(&result).ok().map(Bytes::from)
+    Some(msgpack::encode(&result).expect("a decoded result can be encoded again").into())
 }
 
 #[cfg(test)]

@@ -91,9 +91,7 @@ impl BodyEncoder {
         }
         let mut encoded = self.compress(&last);
         if let Some(gzip) = self.gzip {
-            let finished = gzip.finish();
-            assert!(finished.is_ok(), "writing to a vector cannot fail");
-            encoded.extend(finished.unwrap_or_default());
+            encoded.extend(gzip.finish().expect("writing to a vector cannot fail"));
         }
         encoded
     }
@@ -101,8 +99,7 @@ impl BodyEncoder {
     /// Returns the compressed output so far.
     fn compress(&mut self, part: &[u8]) -> Vec<u8> {
         let Some(gzip) = &mut self.gzip else { return part.to_vec() };
-        let written = gzip.write_all(part);
-        assert!(written.is_ok(), "writing to a vector cannot fail");
+        gzip.write_all(part).expect("writing to a vector cannot fail");
         std::mem::take(gzip.get_mut())
     }
 }

@@ -94,8 +94,8 @@ fn parts_header(parts: &[UnionPart]) -> String {
     for UnionPart { dc, index, age, rows, status, mirrored, error } in parts {
         let gap = if text.is_empty() { "" } else { ", " };
         let age = age.as_millis();
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{gap}{dc};index={index};age_ms={age};rows={rows};status={status}");
+        write!(text, "{gap}{dc};index={index};age_ms={age};rows={rows};status={status}")
+            .expect("writing to a String cannot fail");
         if *mirrored {
             text.push_str(";source=mirror");
         }

@@ -127,7 +127,8 @@ fn results(state: &NodeState) -> BTreeMap<Text, (u64, SavedResult)> {
 }
 
 fn probe_hash(probe: &Probe) -> u64 {
-    topology::hash::hash(serde_json::to_vec(probe).unwrap_or_default())
+    let json = serde_json::to_vec(probe).expect("all maps of a probe have text keys");
+    topology::hash::hash(json)
 }
 
 /// Empty on systems without one.

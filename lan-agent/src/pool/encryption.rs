@@ -165,10 +165,8 @@ impl PacketCipher {
             Aad::from(self.context.as_slice()),
             &mut out[at..],
         );
-        assert!(sealed.is_ok(), "AES-GCM encrypts up to 64 GiB");
-        if let Ok(tag) = sealed {
-            out.extend_from_slice(tag.as_ref());
-        }
+        let tag = sealed.expect("AES-GCM encrypts up to 64 GiB");
+        out.extend_from_slice(tag.as_ref());
     }
 
     pub(super) fn decrypt_from(

@@ -133,8 +133,7 @@ impl PoolEvents {
     }
 
     pub(super) fn fire(&mut self, now: Duration, event: UserEvent) -> Result<(), EventError> {
-        // Encoding to memory cannot fail.
-        let data = msgpack::encode(&event).unwrap_or_default();
+        let data = msgpack::encode(&event).expect("an event consists of text and bytes");
         let fired = self.gossip.fire(now, event.id, data.into()).map_err(|_| {
             api::limits::exceeded("events_waiting");
             EventError::Busy

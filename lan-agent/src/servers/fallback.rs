@@ -72,9 +72,7 @@ impl FallbackServer {
 
 /// Encodes the list in the format of the answer and the file.
 pub fn encode(servers: &[FallbackServer]) -> Vec<u8> {
-    let written = serde_json::to_vec(servers);
-    assert!(written.is_ok(), "encoding to memory cannot fail: {written:?}");
-    written.unwrap_or_default()
+    serde_json::to_vec(servers).expect("encoding to memory cannot fail")
 }
 
 fn list_request() -> RpcRequest {

@@ -188,7 +188,7 @@ fn summarize<T: Serialize>(kind: &'static str, rows: &[T]) -> Vec<RecordSummary>
 }
 
 fn encoded_len(row: &impl Serialize) -> usize {
-    msgpack::encode(row).map_or(0, |encoded| encoded.len())
+    msgpack::encode(row).expect("the rows of a snapshot can be encoded again").len()
 }
 
 /// Encodes records like the results of a transaction.

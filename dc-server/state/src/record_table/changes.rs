@@ -133,9 +133,7 @@ impl RecordChanges {
     }
 
     pub fn encode(&self) -> Bytes {
-        let encoded = msgpack::encode(self);
-        assert!(encoded.is_ok(), "maps of text and numbers can always be encoded: {encoded:?}");
-        encoded.unwrap_or_default().into()
+        msgpack::encode(self).expect("maps of text and numbers can always be encoded").into()
     }
 
     pub fn len(&self) -> usize {

@@ -192,9 +192,9 @@ impl<D: RecordDefinition> RecordTable<D> {
         }
 
         let records = self.all().map(|record| StoredRecord::of(&**record)).collect();
-        let encoded = msgpack::encode(&TableContents { records, indexes, omitted });
-        assert!(encoded.is_ok(), "maps of text and numbers can always be encoded: {encoded:?}");
-        encoded.unwrap_or_default().into()
+        msgpack::encode(&TableContents { records, indexes, omitted })
+            .expect("maps of text and numbers can always be encoded")
+            .into()
     }
 
     /// Creates the table of a datacenter whose version does not remember deletions.

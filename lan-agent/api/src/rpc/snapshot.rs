@@ -217,9 +217,7 @@ impl SnapshotRequest {
 
 impl SnapshotPart {
     pub fn encode(&self) -> Bytes {
-        let encoded = msgpack::encode(self);
-        assert!(encoded.is_ok(), "numbers and bytes can always be encoded: {encoded:?}");
-        encoded.unwrap_or_default().into()
+        msgpack::encode(self).expect("numbers and bytes can always be encoded").into()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, RpcError> {

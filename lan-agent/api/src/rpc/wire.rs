@@ -256,8 +256,7 @@ fn split_head(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 pub(super) fn write(out: &mut Vec<u8>, value: &impl Serialize) {
-    let written = msgpack::append(out, value);
-    assert!(written.is_ok(), "encoding to memory cannot fail: {written:?}");
+    msgpack::append(out, value).expect("encoding to memory cannot fail");
 }
 
 pub(super) fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8], what: &str) -> Result<T, RpcError> {

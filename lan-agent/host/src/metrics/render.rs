@@ -97,8 +97,7 @@ fn sample(out: &mut String, name: &SeriesKey, suffix: &str, le: Option<&str>, va
 }
 
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
-    let written = writeln!(out, "{text}");
-    assert!(written.is_ok(), "writing to a String cannot fail");
+    writeln!(out, "{text}").expect("writing to a String cannot fail");
 }
 
 fn escaped(value: &str) -> String {

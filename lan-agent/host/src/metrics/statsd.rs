@@ -155,8 +155,7 @@ impl StatsdFormat {
                 tags.extend(self.tags.iter().cloned());
             }
         }
-        let written = write!(line, ":{value}|{kind}");
-        assert!(written.is_ok(), "writing to a String cannot fail");
+        write!(line, ":{value}|{kind}").expect("writing to a String cannot fail");
         if !tags.is_empty() {
             line.push_str("|#");
             line.push_str(&tags.join(","));

@@ -42,7 +42,7 @@ pub(crate) struct Upstream {
     pub(crate) context: Arc<Context>,
     pub(crate) name: String,
     pub(crate) pool: Pool,
-    /// Those of the source.
+    /// The leaf certificate of the calling service, and the roots of the mesh.
     pub(crate) credentials: Credentials,
 }
 

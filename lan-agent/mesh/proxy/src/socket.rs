@@ -1,7 +1,7 @@
 //! The sockets of a proxy.
 //!
-//! TLS reads 4 KiB at a time, which would be four system calls for each record. A socket therefore
-//! can read ahead. Its buffer exists only while it holds data, so that idle connections stay small.
+//! TLS reads 4 KiB at a time, which would be four system calls for each record. A socket can
+//! therefore read ahead. Its buffer exists only while it holds data, so that idle connections stay small.
 
 use std::{
     io::{self, IoSlice},
@@ -47,10 +47,11 @@ const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
 const IDLE_CHECKS: u32 = 8;
 
 pub(crate) struct Socket {
-    /// The second kind is a Unix socket, or TLS of an ingress gateway.
+    /// A TCP connection, or a wrapped stream: a Unix socket, or the TLS session of an ingress gateway.
     stream: Either<TcpStream, Box<dyn IoStream>>,
     pub(crate) record: AccessRecord,
-    /// Any byte confirms the connection. A handler that knows what a request is takes this away.
+    /// Marks the connection as in use, so that a full listener does not displace it. Every read or write
+    /// does that, unless a handler has taken the confirmation to wait for a handshake or a request.
     pub(crate) confirmation: Confirmation,
     /// Received bytes, of which the first `consumed` have been read.
     buffer: Vec<u8>,
@@ -83,14 +84,14 @@ fn open(addr: SocketAddr) -> io::Result<TcpSocket> {
 
 impl Socket {
     pub(crate) fn new(tcp: TcpStream) -> Self {
-        Self::of(Either::Left(tcp))
+        Self::with_stream(Either::Left(tcp))
     }
 
     pub(crate) fn wrap(stream: impl IoStream) -> Self {
-        Self::of(Either::Right(Box::new(stream)))
+        Self::with_stream(Either::Right(Box::new(stream)))
     }
 
-    fn of(stream: Either<TcpStream, Box<dyn IoStream>>) -> Self {
+    fn with_stream(stream: Either<TcpStream, Box<dyn IoStream>>) -> Self {
         let activity = Activity::default();
         let record = AccessRecord::default();
         let confirmation = Confirmation::default();
@@ -134,7 +135,8 @@ impl Socket {
         }
     }
 
-    /// Returns the server name in the TLS handshake of a client, in lower case, without reading it.
+    /// Returns the server name in the TLS handshake of a client, in lower case. The next read still
+    /// returns the whole handshake.
     pub(crate) async fn peek_server_name(&mut self) -> io::Result<String> {
         loop {
             self.peek().await?;
@@ -144,19 +146,20 @@ impl Socket {
         }
     }
 
-    /// Reads what was peeked at.
+    /// Returns the bytes that [`Self::peek`] has buffered, so that the next read does not return them.
     pub(crate) fn take_peeked(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.buffer).split_off(std::mem::take(&mut self.consumed))
+        let consumed = std::mem::take(&mut self.consumed);
+        std::mem::take(&mut self.buffer).split_off(consumed)
     }
 }
 
 impl Activity {
-    /// Returns when there has been none for this time, or slightly longer.
+    /// Returns when the socket has not sent or received data for `timeout`, or slightly longer.
     pub(crate) async fn idle_for(&self, timeout: Duration) {
-        let mut silent = 0;
-        while silent < IDLE_CHECKS {
+        let mut idle_checks = 0;
+        while idle_checks < IDLE_CHECKS {
             sleep(timeout / IDLE_CHECKS).await;
-            silent = if self.0.swap(false, Relaxed) { 0 } else { silent + 1 };
+            idle_checks = if self.0.swap(false, Relaxed) { 0 } else { idle_checks + 1 };
         }
     }
 
@@ -177,23 +180,33 @@ impl AsyncRead for Socket {
     ) -> Poll<io::Result<()>> {
         let Self { stream, record, confirmation, buffer, consumed, reads_ahead, activity } =
             self.get_mut();
+
         if buffer.is_empty() {
-            let (Either::Left(tcp), true) = (&mut *stream, *reads_ahead) else {
-                let before = out.filled().len();
-                let read = activity.record(confirmation, Pin::new(stream).poll_read(cx, out));
-                return read.map_ok(|()| record.add(RECEIVED, out.filled().len() - before));
+            let tcp = match &mut *stream {
+                Either::Left(tcp) if *reads_ahead => tcp,
+                unbuffered => {
+                    let before = out.filled().len();
+                    let read = Pin::new(unbuffered).poll_read(cx, out);
+                    let read = activity.record(confirmation, read);
+                    return read.map_ok(|()| record.add(RECEIVED, out.filled().len() - before));
+                }
             };
+
+            // Allocate the buffer only when there is something to read.
             ready!(tcp.poll_read_ready(cx))?;
             let mut received = Vec::with_capacity(BUFFER_LEN);
             ready!(activity.record(confirmation, pin!(tcp.read_buf(&mut received)).poll(cx)))?;
             record.add(RECEIVED, received.len());
             *buffer = received;
         }
+
         let len = out.remaining().min(buffer.len() - *consumed);
         out.put_slice(&buffer[*consumed..][..len]);
         *consumed += len;
         if *consumed == buffer.len() {
-            (*buffer, *consumed) = (Vec::new(), 0);
+            // Free the memory, which `clear` would keep.
+            *buffer = Vec::new();
+            *consumed = 0;
         }
         Poll::Ready(Ok(()))
     }
@@ -207,7 +220,7 @@ impl AsyncWrite for Socket {
     ) -> Poll<io::Result<usize>> {
         let Self { stream, record, confirmation, activity, .. } = self.get_mut();
         let written = activity.record(confirmation, Pin::new(stream).poll_write(cx, bytes));
-        written.map(|it| it.inspect(|len| record.add(SENT, *len)))
+        written.map(|result| result.inspect(|len| record.add(SENT, *len)))
     }
 
     fn poll_write_vectored(
@@ -218,7 +231,7 @@ impl AsyncWrite for Socket {
         let Self { stream, record, confirmation, activity, .. } = self.get_mut();
         let written =
             activity.record(confirmation, Pin::new(stream).poll_write_vectored(cx, parts));
-        written.map(|it| it.inspect(|len| record.add(SENT, *len)))
+        written.map(|result| result.inspect(|len| record.add(SENT, *len)))
     }
 
     fn is_write_vectored(&self) -> bool {

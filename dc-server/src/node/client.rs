@@ -29,8 +29,7 @@ pub(super) fn start(
     tasks.push(Box::pin(run));
     tasks.push(Box::pin(keys.clone().watch()));
     tasks.extend(renewal.map(|renewal| -> BackgroundTask { Box::pin(renewal.run(pool.clone())) }));
-    let fallback_servers =
-        wan::fallback_servers(config, &environment, (me, keys), data_dir, &mut tasks)?;
+    let fallback_servers = wan::fallback_servers(config, &environment, &base, &mut tasks)?;
     let (rpc_client, run) = LinkRpcClient::new(
         me.dc.clone(),
         link.clone(),

@@ -67,15 +67,8 @@ pub(super) async fn start(
     let (pool, run) = bind_pool(config, &environment, me, data_dir, puller)?;
     tasks.push(Box::pin(run));
     let raft = start_raft(config, &environment, data_dir, me, (&link, &pool)).await?;
-    let (removals, wan) = wan::start_federation(
-        config,
-        &environment,
-        me,
-        (keys, &link),
-        data_dir,
-        &raft,
-        &mut tasks,
-    )?;
+    let (removals, wan) =
+        wan::start_federation(config, &environment, &base, &link, &raft, &mut tasks)?;
     let (federation, runner) = wan.unzip();
     let (server_status, run) = watch_leader(raft.clone());
     tasks.push(Box::pin(run));

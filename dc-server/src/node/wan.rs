@@ -6,7 +6,6 @@ use anyhow::Context;
 use certs::{
     identity::Identity,
     link::{self, AcceptPolicy, LinkEndpoint, LinkLimits},
-    store::KeyStore,
 };
 use lan_agent::{
     pool::LanPool,
@@ -35,7 +34,7 @@ use tokio::sync::mpsc;
 use topology::{MemberProfile, gossip, member::CLUSTER_TAG};
 use wan_federation::{Detours, Federation, Runner};
 
-use super::{BackgroundTask, Environment};
+use super::{BackgroundTask, Environment, NodeBase};
 use crate::{config, data_dir::DataDir};
 
 /// Binds the WAN address, unless the WAN is disabled, restores the saved state of the federation
@@ -43,15 +42,17 @@ use crate::{config, data_dir::DataDir};
 pub(super) fn start_federation(
     config: &config::AgentConfig,
     environment: &Environment,
-    me: &MemberProfile,
-    (keys, lan): (&KeyStore, &LinkEndpoint),
-    data_dir: Option<&DataDir>,
+    base: &NodeBase,
+    lan: &LinkEndpoint,
     raft: &Raft,
     tasks: &mut Vec<BackgroundTask>,
 ) -> anyhow::Result<(RemovalStore, Option<(Federation, Runner)>)> {
+    let NodeBase { me, keys, data_dir, .. } = base;
+    let data_dir = data_dir.as_ref();
     let (removals, removed) = RemovalStore::open(data_dir.map(DataDir::path));
     let (cluster_id, cluster) = ClusterId::open(data_dir.map(DataDir::path));
     let Some(wan) = config.addresses.wan else { return Ok((removals, None)) };
+
     let mut tags = me.tags.clone();
     // Only the LAN pool needs this tag, and with all others a server could exceed `TAGS_MAX`.
     tags.remove(CommandGroup::Confirmation.tag());
@@ -60,6 +61,7 @@ pub(super) fn start_federation(
     }
     tags.insert(PRIMARY_TAG.to_owned(), config.primary().to_string());
     tags.extend(cluster.map(|id| (CLUSTER_TAG.to_owned(), id.to_string())));
+
     let settings = wan_federation::FederationConfig {
         me: MemberProfile { addr: wan.advertise, tags, ..me.clone() },
         bind: wan.bind,
@@ -81,6 +83,7 @@ pub(super) fn start_federation(
     };
     let (federation, runner) = Federation::bind(settings, &*environment.sockets)
         .with_context(|| format!("cannot bind {} (UDP) for the WAN", wan.bind))?;
+
     tasks.push(Box::pin(removals.clone().run(federation.clone())));
     let roster = WanRoster::open(data_dir.map(DataDir::path), config.rejoin_after_leave);
     tasks.push(Box::pin(roster.run(federation.clone())));
@@ -96,10 +99,10 @@ pub(super) fn start_federation(
 pub(super) fn fallback_servers(
     config: &config::AgentConfig,
     environment: &Environment,
-    (me, keys): (&MemberProfile, &KeyStore),
-    data_dir: Option<&DataDir>,
+    base: &NodeBase,
     tasks: &mut Vec<BackgroundTask>,
 ) -> anyhow::Result<FallbackServers> {
+    let NodeBase { me, keys, data_dir, .. } = base;
     let addr = SocketAddr::new(config.addresses.link.bind.ip(), 0);
     let settings = link::LinkConfig {
         addr,
@@ -115,7 +118,7 @@ pub(super) fn fallback_servers(
             format!("cannot bind {addr} (UDP) for connections to other datacenters")
         })?;
     tasks.push(Box::pin(listener.serve(Arc::new(ClientLinkService))));
-    let file = data_dir.map(|dir| dir.path().join("refuges.json"));
+    let file = data_dir.as_ref().map(|dir| dir.path().join("refuges.json"));
     Ok(FallbackServers::open(me.dc.clone(), endpoint, file))
 }
 
@@ -148,12 +151,15 @@ pub(super) fn tasks(
 ) -> Vec<BackgroundTask> {
     let dispatch = &server.dispatch;
     let mut tasks = Vec::<BackgroundTask>::new();
-    let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
+    let context = &dispatch.context;
+    let client = Arc::new(server.clone());
+
     let signals =
         SignalRecorder::new(dispatch.failover.signals.clone(), config.mesh.default_intention);
     tasks.push(Box::pin(signals.run()));
     tasks.push(Box::pin(dispatch.failover.usage.clone().prune_usage()));
     tasks.push(Box::pin(Surveyor::new(dispatch.failover.usage.clone()).run()));
+
     if let Some(federation) = server.federation.clone() {
         let coordinator = DrainCoordinator {
             requests: dispatch.failover.drains.clone(),
@@ -165,19 +171,30 @@ pub(super) fn tasks(
             federation.clone(),
         )));
         tasks.push(Box::pin(coordinator.run()));
-        tasks.push(Box::pin(dispatch.context.clone().exchange_actions()));
+        tasks.push(Box::pin(context.clone().exchange_actions()));
+
         if config.federation.mirrors {
-            let (context, client) = parts();
-            let mirrors = dispatch.mirrors().clone();
-            let puller =
-                MirrorPuller { mirrors, context, client, federation: federation.clone(), seed };
+            let puller = MirrorPuller {
+                mirrors: dispatch.mirrors().clone(),
+                context: context.clone(),
+                client: client.clone(),
+                federation: federation.clone(),
+                seed,
+            };
             tasks.push(Box::pin(puller.run()));
         }
-        let (context, client) = parts();
-        tasks.push(Box::pin(PromotionTask { context, client, federation, requests }.run()));
+
+        let promotion = PromotionTask {
+            context: context.clone(),
+            client: client.clone(),
+            federation,
+            requests,
+        };
+        tasks.push(Box::pin(promotion.run()));
     }
-    let (context, client) = parts();
+
     let bootstrap = config.config_entries.clone();
-    tasks.push(Box::pin(RecordReplicator { context, client, bootstrap, status }.run()));
+    let replicator = RecordReplicator { context: context.clone(), client, bootstrap, status };
+    tasks.push(Box::pin(replicator.run()));
     tasks
 }

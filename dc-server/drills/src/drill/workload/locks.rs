@@ -11,8 +11,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use answers::CreatedRecord;
-use answers::kv::KvEntry;
+use answers::{CreatedRecord, kv::KvEntry};
 use serde_json::json;
 use tokio::task::JoinSet;
 use topology::Datacenter;
@@ -109,7 +108,7 @@ impl LockClient {
         self.stop_using(self.now(), LockEndReason::Stopped);
         if let Some(session) = self.session.take() {
             // Without a response, the session expires.
-            let _ = self.put(&format!("session/destroy/{}?", session.id), String::new()).await;
+            let _ = self.put(&format!("session/destroy/{}", session.id), &[], String::new()).await;
         }
         DrillHistory {
             locks: self.ended,
@@ -126,7 +125,7 @@ impl LockClient {
     async fn renew_session(&mut self) -> bool {
         let sent = self.now();
         let Some(session) = &self.session else { return self.create_session(sent).await };
-        let answer = self.put(&format!("session/renew/{}?", session.id), String::new()).await;
+        let answer = self.put(&format!("session/renew/{}", session.id), &[], String::new()).await;
         let received = self.now();
         self.record(OperationKind::Put, sent, &answer);
         if self.current.as_ref().is_some_and(|current| current.end <= received) {
@@ -156,7 +155,7 @@ impl LockClient {
     async fn create_session(&mut self, sent: Duration) -> bool {
         let time = format!("{}s", SESSION_TTL.as_secs());
         let body = json!({ "Name": "drill", "TTL": time, "LockDelay": time });
-        let answer = self.put("session/create?", body.to_string()).await;
+        let answer = self.put("session/create", &[], body.to_string()).await;
         let created = answer.ok().filter(|answer| answer.status.is_success());
         let created = created.and_then(|answer| answer.json::<CreatedRecord>());
         self.session = created.map(|created| LockSession { id: created.id.into(), renewed: sent });
@@ -190,8 +189,10 @@ impl LockClient {
         let session = id.clone();
         let renewed = *renewed;
         let sent = self.now();
-        let path = format!("kv/{}?acquire={session}&", self.key);
-        let Ok(answer) = self.put(&path, self.via.label.clone()).await else { return };
+        let path = format!("kv/{}", self.key);
+        let answer = self.put(&path, &[("acquire", &*session)], self.via.label.clone()).await;
+        let Ok(answer) = answer else { return };
+
         let start = self.now();
         let end = renewed + SESSION_TTL;
         if !answer.status.is_success() || answer.text() != "true" || start >= end {
@@ -250,9 +251,17 @@ impl LockClient {
         self.ended.push(current);
     }
 
-    /// Sends a request to the datacenter of the lock. `path` ends with `?` or `&`.
-    async fn put(&self, path: &str, body: String) -> Result<HttpAnswer, HttpError> {
-        let path = format!("/v1/{path}dc={}", self.dc);
+    /// Sends a request to the datacenter of the lock.
+    async fn put(
+        &self,
+        path: &str,
+        parameters: &[(&str, &str)],
+        body: String,
+    ) -> Result<HttpAnswer, HttpError> {
+        let mut path = format!("/v1/{path}?dc={}", self.dc);
+        for (name, value) in parameters {
+            path += &format!("&{name}={value}");
+        }
         self.context.http.put(self.via.http, &path, body, ANSWER_TIMEOUT).await
     }
 }

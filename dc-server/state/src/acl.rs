@@ -21,6 +21,7 @@ use api::{
         self, AUTH_METHOD, AclDefinition, BINDING_RULE, LoginRecord, POLICY, ROLE, TOKEN, Token,
     },
     catalog::{Text, fold},
+    error_text::{ALREADY_EXISTS, UNKNOWN_TOKEN},
     rpc::{RpcError, acl::AclKind},
 };
 use imbl::OrdSet;
@@ -363,7 +364,7 @@ impl AclTable {
         let exists = stored.is_some() || acl_record::builtin(kind, id).is_some();
         match (is_new, exists) {
             (true, true) => {
-                return Err(WriteRejection::invalid(format!("{kind} {id} already exists")));
+                return Err(WriteRejection::invalid(format!("{kind} {id} {ALREADY_EXISTS}")));
             }
             (false, false) => {
                 return Err(WriteRejection::invalid(format!("cannot find {kind} {id}")));
@@ -374,7 +375,7 @@ impl AclTable {
             && self.auth_method(method).is_none()
         {
             return Err(WriteRejection::invalid(format!(
-                "ACL not found: auth method {method:?} not found"
+                "{UNKNOWN_TOKEN}: auth method {method:?} not found"
             )));
         }
         if let Some(name) = self.namesake(definition) {

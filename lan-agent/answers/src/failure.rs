@@ -1,30 +1,31 @@
 //! Why a request has failed. Consul's API has no error codes, so this is the one place that reads the texts of its errors.
 
-use api::acl::UNCHECKED_TOKEN;
+use api::{acl::UNCHECKED_TOKEN, error_text};
 
 const FORBIDDEN: u16 = 403;
 
 /// The parts of error messages that identify a failure. A message may contain several, so the first match counts.
 const TEXTS: [(&str, Failure); 7] = [
     (UNCHECKED_TOKEN, Failure::UncheckedToken),
-    ("does not exist: ACL not found", Failure::UnknownAclRecord),
-    ("ACL not found", Failure::UnknownToken),
-    ("No cluster leader", Failure::NoLeader),
-    ("already exists", Failure::AlreadyExists),
-    ("invalid config entry kind", Failure::MeshUnsupported),
-    ("Connect must be enabled", Failure::MeshUnsupported),
+    (error_text::UNKNOWN_ACL_RECORD, Failure::UnknownAclRecord),
+    (error_text::UNKNOWN_TOKEN, Failure::UnknownToken),
+    (error_text::NO_LEADER, Failure::NoLeader),
+    (error_text::ALREADY_EXISTS, Failure::AlreadyExists),
+    (error_text::UNKNOWN_ENTRY_KIND, Failure::MeshUnsupported),
+    (error_text::MESH_DISABLED, Failure::MeshUnsupported),
 ];
 
-/// The fields of ACL records, each with a part of the error messages that reject its value. The first
-/// letter of an identity is left out, because the messages have it in both cases.
-const ACL_FIELD_TEXTS: [(&str, &str); 10] = [
+/// The fields of ACL records, each with a part of the error messages that reject its value.
+const ACL_FIELD_TEXTS: [(&str, &str); 12] = [
     ("Name", " Name"),
     ("Description", "Description"),
     ("Policies", "No such ACL policy"),
     ("Roles", "No such ACL role"),
-    ("ServiceIdentities", "ervice identity"),
-    ("NodeIdentities", "ode identity"),
-    ("Rules", "ACL rules"),
+    ("ServiceIdentities", "Service identity"),
+    ("ServiceIdentities", "service identity"),
+    ("NodeIdentities", "Node identity"),
+    ("NodeIdentities", "node identity"),
+    ("Rules", error_text::ACL_RULES),
     ("Datacenters", "Datacenters"),
     ("Local", "local"),
     ("ExpirationTTL", "Expiration"),
@@ -51,7 +52,8 @@ pub enum Failure {
 impl Failure {
     /// Classifies the status and the body of a response that is not successful.
     pub fn of(status: u16, text: &str) -> Self {
-        let is_denied = text.contains("lacks permission") || text.trim_end() == "Permission denied";
+        let is_denied =
+            text.contains(error_text::LACKS_PERMISSION) || text.trim_end() == "Permission denied";
         if status == FORBIDDEN && is_denied {
             return Self::MissingPermission;
         }

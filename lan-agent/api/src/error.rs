@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use topology::Datacenter;
 
+use crate::error_text::{NO_LEADER, UNKNOWN_TOKEN};
+
 pub(crate) const OUTCOME_UNKNOWN: &str =
     "No cluster leader any more: the write was sent and may have been applied";
 
@@ -29,7 +31,7 @@ pub enum RpcError {
         retry_after: Duration,
     },
     /// 500: the datacenter currently has no leader.
-    #[error("No cluster leader")]
+    #[error("{}", NO_LEADER)]
     NoLeader,
     /// 500: the leader was lost after the write was sent, and no other server knows the result.
     #[error("{}", OUTCOME_UNKNOWN)]
@@ -67,7 +69,7 @@ impl RpcError {
     /// Returns the error for a token that does not exist or has expired. Clients depend on this
     /// text.
     pub fn token_not_found() -> Self {
-        RpcError::Denied("ACL not found".to_owned())
+        RpcError::Denied(UNKNOWN_TOKEN.to_owned())
     }
 
     /// Returns whether the request certainly had no effect, so that it may be repeated with a new

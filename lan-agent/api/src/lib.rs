@@ -22,6 +22,7 @@ pub mod definition;
 pub mod discovery_chain;
 pub mod drill;
 mod error;
+pub mod error_text;
 pub mod failover_policy;
 pub mod filter;
 pub mod gateway_mode;

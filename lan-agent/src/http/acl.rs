@@ -4,6 +4,7 @@
 use api::{
     acl::Secret,
     catalog::Text,
+    error_text::UNKNOWN_ACL_RECORD,
     rpc::{
         Answer, AnswerOutcome, Operation,
         acl::{
@@ -237,7 +238,7 @@ async fn read_body(cx: &mut RequestContext) -> Result<Text, RequestError> {
 fn record_reply(answer: Answer, index: IndexHeader, kind: AclKind, name: &str) -> ApiReply {
     let is_absent = answer.outcome == AnswerOutcome::Absent;
     let reply = ApiReply::answer(answer, index)
-        .or_missing(format!("Requested {name} does not exist: ACL not found"));
+        .or_missing(format!("Requested {name} {UNKNOWN_ACL_RECORD}"));
     match kind {
         AclKind::Token | AclKind::Policy if is_absent => reply.with_status(StatusCode::FORBIDDEN),
         _ => reply,

@@ -3,6 +3,7 @@
 use api::{
     catalog::Text,
     config_entry::{effects, is_kind},
+    error_text::UNKNOWN_ENTRY_KIND,
     rpc::{
         Answer, AnswerOutcome, Operation, RecordRead, RecordWrite, operation::CONFIG_ENTRY_LEN_MAX,
     },
@@ -36,7 +37,7 @@ pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
 pub(super) async fn get(cx: RequestContext) -> ApiResult {
     let (kind, name) = kind_and_name(&cx)?;
     if !kind.is_empty() && !is_kind(&kind) {
-        return Err(RequestError::bad_request(format!("invalid config entry kind: {kind}")));
+        return Err(RequestError::bad_request(format!("{UNKNOWN_ENTRY_KIND}: {kind}")));
     }
     let filter = JsonFilter::from_request(&cx, MissingField::Empty).await?;
     let operation = Operation::Read(RecordRead::ConfigRead {

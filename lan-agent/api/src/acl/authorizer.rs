@@ -12,6 +12,7 @@ use super::{
 use crate::{
     catalog::{CatalogService, MESH_GATEWAY},
     error::RpcError,
+    error_text::LACKS_PERMISSION,
 };
 
 /// Begins a denial that says nothing about the token. It has the status of all denials, so proxies look for this text.
@@ -116,11 +117,11 @@ impl Authorizer {
         }
         RpcError::Denied(if self.token.is_anonymous() {
             format!(
-                "Permission denied: anonymous token lacks permission {permission}. {ANONYMOUS_HINT}"
+                "Permission denied: anonymous token {LACKS_PERMISSION} {permission}. {ANONYMOUS_HINT}"
             )
         } else {
             format!(
-                "Permission denied: token with AccessorID '{accessor}' lacks permission {permission}"
+                "Permission denied: token with AccessorID '{accessor}' {LACKS_PERMISSION} {permission}"
             )
         })
     }

@@ -31,7 +31,7 @@ const IDENTITY: &str = "identity";
 const ENTERPRISE: [&str; 3] = ["namespace", "partition", "sentinel"];
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("Failed to parse ACL rules: {0}")]
+#[error("Failed to parse {rules}: {0}", rules = crate::error_text::ACL_RULES)]
 pub struct RuleError(String);
 
 /// The rules of a policy.

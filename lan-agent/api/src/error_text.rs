@@ -1,0 +1,25 @@
+//! The parts of error messages by which clients recognise a failure (`answers::failure`).
+//!
+//! Consul's API has no error codes. Consul and earlier versions of Causeway send these texts too, so
+//! they must not change.
+
+pub const NO_LEADER: &str = "No cluster leader";
+
+/// Part of a denial, before the name of the permission.
+pub const LACKS_PERMISSION: &str = "lacks permission";
+
+/// The token of the request does not exist, or has expired.
+pub const UNKNOWN_TOKEN: &str = "ACL not found";
+
+/// Follows the kind of the requested ACL record. Ends with [`UNKNOWN_TOKEN`], as in Consul.
+pub const UNKNOWN_ACL_RECORD: &str = "does not exist: ACL not found";
+
+/// Follows the name or ID of a record.
+pub const ALREADY_EXISTS: &str = "already exists";
+
+pub const UNKNOWN_ENTRY_KIND: &str = "invalid config entry kind";
+
+pub const MESH_DISABLED: &str = "Connect must be enabled";
+
+/// Part of the rejection of a policy whose rules cannot be parsed.
+pub const ACL_RULES: &str = "ACL rules";

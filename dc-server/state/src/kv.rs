@@ -169,11 +169,17 @@ impl KvTable {
         {
             return;
         }
+
         let entry = KvEntry { value, flags, create_index, modify_index: index, lock };
         let holders = [current.and_then(|entry| entry.session()), entry.session()];
+        debug_assert!(
+            holders.contains(&None) || holders[0] == holders[1],
+            "a lock is released before another session acquires it"
+        );
         if holders[0] != holders[1] {
             touched.lock_holders.extend(holders.into_iter().flatten().cloned());
         }
+
         touched.keys.push(key.clone());
         self.insert(key, entry);
         self.index = index;

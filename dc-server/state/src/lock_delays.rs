@@ -42,6 +42,7 @@ impl LockDelays {
             self.by_end.remove(&(previous, key.clone()));
         }
         self.by_end.insert((end_ms, key));
+        self.assert_invariants();
     }
 
     pub(super) fn remove_ended(&mut self, now_ms: u64) {
@@ -50,6 +51,11 @@ impl LockDelays {
                 self.ends_ms.remove(&key);
             }
         }
+        self.assert_invariants();
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert_eq!(self.ends_ms.len(), self.by_end.len(), "each delayed key has one end");
     }
 
     /// Returns the delays after a key, or all delays, sorted by key.

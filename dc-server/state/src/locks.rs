@@ -93,6 +93,7 @@ impl ReplicatedState {
             let Some(session) = self.sessions.remove(index, id, touched) else { continue };
             self.update_session_checks(index, &session, touched);
             self.queries.delete_with_session(index, id, touched);
+
             let keys: Vec<_> = self.kv.locked_by(id).cloned().collect();
             for key in keys {
                 match session.definition.behavior {
@@ -103,6 +104,7 @@ impl ReplicatedState {
                 }
                 self.delay_lock(key, &session.definition);
             }
+            debug_assert!(self.kv.locked_by(id).next().is_none(), "an ended session holds no lock");
         }
     }
 

@@ -168,6 +168,8 @@ impl SessionTable {
     }
 
     pub(super) fn create(&mut self, session: Session, touched: &mut ChangeSet) {
+        debug_assert!(self.get(&session.id).is_none(), "a session is created only once");
+
         self.index = session.create_index;
         let session = Arc::new(session);
         touched.sessions.push(session.clone());
@@ -182,11 +184,13 @@ impl SessionTable {
         touched: &mut ChangeSet,
     ) -> Option<Arc<Session>> {
         let session = self.sessions.remove(id)?;
-        self.by_node.remove(&(fold(&session.definition.node), session.id.clone()));
+        let listed = self.by_node.remove(&(fold(&session.definition.node), session.id.clone()));
+        debug_assert!(listed.is_some(), "every session is listed under its node");
         for dependency in session.dependencies() {
             self.by_check.remove(&dependency);
         }
         self.bytes -= len(&session.definition);
+
         self.index = index;
         touched.sessions.push(session.clone());
         Some(session)

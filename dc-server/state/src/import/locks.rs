@@ -32,6 +32,10 @@ impl ReplicatedState {
             self.renew_imported(index, session, &import, touched);
         }
         for ImportedSession { id, keys, .. } in &locks.sessions {
+            debug_assert!(
+                self.sessions.get(id).is_some(),
+                "only a session that exists gets a lock"
+            );
             for key in keys.iter().filter(|key| !is_users_key(&import, key)) {
                 let Some(entry) = self.kv.get(key) else { continue };
                 self.kv.acquire(

@@ -146,11 +146,14 @@ impl KvTable {
         if previous == session.as_ref() {
             return;
         }
+
         if let Some(previous) = previous {
-            self.locked.remove(&(previous.clone(), key.clone()));
+            let listed = self.locked.remove(&(previous.clone(), key.clone()));
+            debug_assert!(listed.is_some(), "every locked key is listed under its holder");
         }
         if let Some(session) = session {
-            self.locked.insert((session, key.clone()));
+            let listed = self.locked.insert((session, key.clone()));
+            debug_assert!(listed.is_none(), "a key is only listed under its current holder");
         }
     }
 }

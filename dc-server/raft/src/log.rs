@@ -26,6 +26,7 @@ use std::{
 use futures::{Stream, stream};
 use openraft::{
     LogState, OptionalSend, RaftLogReader,
+    entry::RaftEntry,
     storage::{IOFlushed, RaftLogStorage},
 };
 use parking_lot::Mutex;
@@ -114,25 +115,42 @@ impl LogStore {
         self.request(WriterRequest::GetStoredState).await
     }
 
-    /// Removes the end of the log, from the index of `snapshot` on, if `snapshot` is from a later leader
-    /// than the last entry. `snapshot` is the last entry in the restored snapshot; `None` if there is no
-    /// snapshot. Has to be called after the snapshot is restored, before the log is used.
+    /// Removes the entries that `snapshot` has replaced. `snapshot` is the last entry in the restored
+    /// snapshot; `None` if there is no snapshot. Has to be called after the snapshot is restored, before
+    /// the log is used.
     ///
     /// A log can end with entries that were never committed and that another leader has replaced: the
     /// power failed after the snapshot with the replacement was stored, and before the entries were
-    /// removed. openraft would mistake that for damage.
+    /// removed. openraft would mistake them for damage if they are from an earlier leader than
+    /// `snapshot`, and would keep them if they are from a later one.
     pub(super) async fn start_after(&mut self, snapshot: Option<LogId>) -> io::Result<()> {
-        let last = self.stored_state().await?.last;
+        let StoredLogState { last, purged, .. } = self.stored_state().await?;
         let (Some(snapshot), Some(last)) = (snapshot, last) else { return Ok(()) };
-        if snapshot <= last || snapshot.index > last.index {
+
+        let remaining_last = if snapshot.index > last.index {
+            Some(last)
+        } else if self.id_at(snapshot.index).await?.is_none_or(|stored| stored == snapshot) {
+            // The log continues the snapshot.
             return Ok(());
+        } else {
+            tracing::warn!(%snapshot, %last, "removing log entries that another leader replaced");
+            let previous = self.id_at(snapshot.index.saturating_sub(1)).await?.or(purged);
+            self.send(WriterRequest::TruncateAfter(previous));
+            previous
+        };
+
+        // The log now ends before the snapshot. openraft only closes that gap if the last log ID is
+        // lower than that of the snapshot, and log IDs are ordered by their leaders first.
+        if remaining_last > Some(snapshot) {
+            self.purge(snapshot).await?;
         }
-        tracing::warn!(%snapshot, %last, "removing log entries that another leader replaced");
-        let previous = self.read(snapshot.index.saturating_sub(1), snapshot.index, 1).await?;
-        let purged = self.stored_state().await?.purged;
-        let previous = previous.last().map(openraft::entry::RaftEntry::log_id).or(purged);
-        self.send(WriterRequest::TruncateAfter(previous));
         Ok(())
+    }
+
+    /// Returns the ID of the entry at an index; `None` if the entry is purged or does not exist yet.
+    async fn id_at(&self, index: u64) -> io::Result<Option<LogId>> {
+        let entries = self.read(index, index + 1, 1).await?;
+        Ok(entries.first().map(RaftEntry::log_id))
     }
 
     /// Sends a request to the writer, and counts a vote or a purge as pending. Not for `Append`, which
@@ -297,5 +315,53 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.recent.lock().purge(upto.index);
         self.send(WriterRequest::Purge(upto, Box::new(|| ())));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::EntryPayload;
+
+    use super::*;
+    use crate::{disk::MemoryDisk, protocol::LeaderId};
+
+    fn id(term: u64, index: u64) -> LogId {
+        LogId { leader_id: LeaderId { term, node_id: 1 }, index }
+    }
+
+    async fn append(log: &LogStore, ids: impl IntoIterator<Item = LogId>) -> io::Result<()> {
+        let entries = ids.into_iter().map(|id| LogEntry::new(id, EntryPayload::Blank)).collect();
+        log.request(|reply| {
+            WriterRequest::Append(entries, Box::new(move || reply.send(()).unwrap_or_default()))
+        })
+        .await
+    }
+
+    /// Starts a log that has entries of term 3 up to index 7, and of term 5 up to `last_index`.
+    async fn start(last_index: u64, snapshot: LogId) -> LogStore {
+        let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
+        let mut log = LogStore::open(1, &disk, RunHealth::default()).await.unwrap();
+        append(&log, (0..=7).map(|index| id(3, index))).await.unwrap();
+        append(&log, (8..=last_index).map(|index| id(5, index))).await.unwrap();
+        log.start_after(Some(snapshot)).await.unwrap();
+        log
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_replaces_uncommitted_entries_of_a_later_leader() {
+        let snapshot = id(4, 20);
+        for last_index in [10, 20, 30] {
+            let log = start(last_index, snapshot).await;
+            let stored = log.stored_state().await.unwrap();
+            assert_eq!(stored.purged, Some(snapshot), "{last_index}");
+            assert_eq!(stored.last, Some(snapshot), "{last_index}");
+            append(&log, [id(6, 21)]).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_log_that_continues_the_snapshot_is_kept() {
+        let stored = start(30, id(5, 20)).await.stored_state().await.unwrap();
+        assert_eq!((stored.purged, stored.last), (None, Some(id(5, 30))));
     }
 }

@@ -207,10 +207,9 @@ async fn frozen_server_fails_no_request_at_its_agents() {
         let path = format!("{WEB}?index={index}&wait=5s");
         let query = tokio::spawn(async move { query_client.get(&path).await });
         cluster.agents[server].signal("STOP");
-        // Long enough to miss heartbeats, but not long enough to close the connection.
-        tokio::time::sleep(Duration::from_millis(1900)).await;
-        let until = tokio::time::Instant::now() + Duration::from_secs(3);
-        while tokio::time::Instant::now() < until {
+
+        // The query waits for 5 s, so the requests cover each stage in which the agent notices the silence.
+        while !query.is_finished() {
             let found = client.get(WEB).await.unwrap();
             assert_eq!(
                 nodes(&found),
@@ -219,6 +218,7 @@ async fn frozen_server_fails_no_request_at_its_agents() {
             );
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+
         let waited = query.await.unwrap().unwrap();
         assert_eq!(
             nodes(&waited),

@@ -1,7 +1,7 @@
 //! Detours: to another datacenter through a third one, and to the own leader through another
 //! datacenter.
 
-use std::{net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use hyper::StatusCode;
 use serde_json::json;
@@ -10,12 +10,6 @@ use tests::harness::{
     cluster::{Cluster, DatacenterSpec},
     timeouts, until,
 };
-
-/// How often the link is cut.
-const ROUNDS: u32 = 6;
-
-/// Consecutive writes per round. The link is cut in the middle.
-const WRITES: u32 = 20;
 
 const PATH_HEADER: &str = "x-causeway-path";
 
@@ -82,6 +76,17 @@ async fn wait_until_lost(client: &Client, dc: &str) {
     .await;
 }
 
+async fn wait_for_direct_path(client: &Client) {
+    until(timeouts::RECOVERY, "requests take the direct path", async || {
+        let read = client.get("/v1/kv/before?dc=dc2").await.map_err(|error| error.to_string())?;
+        match read.header(PATH_HEADER) {
+            "dc1, dc2" => Ok(()),
+            path => Err(path.to_owned()),
+        }
+    })
+    .await;
+}
+
 /// Sends a PUT that must succeed without a retry.
 async fn put(client: &Client, path: &str, value: &str) -> Response {
     let response = client.put(path, value.to_owned()).await.unwrap();
@@ -132,43 +137,29 @@ async fn partitioned_datacenters_communicate_through_a_third() {
     assert_eq!(remote.expect("an acknowledged write").value, "more");
 
     cluster.relay.as_ref().unwrap().heal();
-    until(timeouts::RECOVERY, "requests take the direct path again", async || {
-        let read = clients[0].get("/v1/kv/before?dc=dc2").await.map_err(|e| e.to_string())?;
-        if read.header(PATH_HEADER) == "dc1, dc2" {
-            Ok(())
-        } else {
-            Err(read.header(PATH_HEADER).to_owned())
-        }
-    })
-    .await;
+    wait_for_direct_path(&clients[0]).await;
 }
 
-/// Each write is a check-and-set on the result of the previous one. If a retry over another route
-/// applied a write twice, the second application would fail.
+/// Each write creates a key with a check-and-set. If a retry over another route applied a write twice,
+/// the second application would fail.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_retried_over_another_route_are_applied_once() {
     let cluster = start_federation(&three_datacenters(), true).await;
     let agent = cluster.agents[1].client().with_timeout(timeouts::ANSWER);
     let relay = cluster.relay.as_ref().unwrap();
-    let mut detours = 0;
-    for round in 0..ROUNDS {
-        for number in 0..WRITES {
-            let entry = agent.kv_get("count?dc=dc2").await.unwrap();
-            let index = entry.map_or(0, |entry| entry.modify_index);
-            let path = format!("/v1/kv/count?dc=dc2&cas={index}");
-            let cutting = async {
-                // Cut the link between the request and its answer.
-                tokio::time::sleep(Duration::from_micros(300) * round).await;
-                if number == WRITES / 2 {
-                    cut_dc1_from_dc2(&cluster);
-                }
-            };
-            let (written, ()) = tokio::join!(put(&agent, &path, "again"), cutting);
-            detours += u32::from(written.header(PATH_HEADER) == "dc1, dc3, dc2");
-        }
+    let dc1 = cluster.agents[cluster.servers("dc1")[0]].host;
+    let dc2 = cluster.agents[cluster.servers("dc2")[0]].host;
+    put(&agent, "/v1/kv/before?dc=dc2", "yes").await;
+
+    // Only one direction is cut, so dc2 applies the write whose answer is lost.
+    for (lost, direction) in [("answer", (dc2, dc1)), ("request", (dc1, dc2))] {
+        wait_for_direct_path(&agent).await;
+        relay.set_cuts(&BTreeSet::from([direction]), Duration::ZERO);
+
+        let written = put(&agent, &format!("/v1/kv/lost-{lost}?dc=dc2&cas=0"), "once").await;
+        assert_eq!(written.header(PATH_HEADER), "dc1, dc3, dc2", "the {lost} was lost");
         relay.heal();
     }
-    assert!(detours >= ROUNDS, "only {detours} writes took a detour");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -337,24 +337,21 @@ impl Authority {
     }
 
     /// Issues certificates despite its constraints, like someone who stole the key.
-    #[cfg(test)]
-    pub(crate) fn without_constraints(self) -> Self {
+    #[cfg(any(test, feature = "fixtures"))]
+    pub fn without_constraints(self) -> Self {
         Self { constraints: NamePermissions::default(), ..self }
     }
 
     /// Creates an intermediate CA below this authority.
-    #[cfg(test)]
-    pub(crate) fn intermediate(
-        &self,
-        name: &str,
-        now: OffsetDateTime,
-        until: OffsetDateTime,
-    ) -> Self {
-        let (key, key_pem) = self.algorithm.generate().unwrap();
-        let mut params = params_until(name, now, until).unwrap();
+    #[cfg(any(test, feature = "fixtures"))]
+    pub fn intermediate(&self, name: &str, now: OffsetDateTime, until: OffsetDateTime) -> Self {
+        let (key, key_pem) =
+            self.algorithm.generate().expect("the algorithm has made a key before");
+        let mut params = params_until(name, now, until).expect("the test passes a valid period");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        Self::load(&self.sign_as_given(params, &key).unwrap(), &key_pem).unwrap()
+        let certificate = self.sign_as_given(params, &key).expect("an authority can sign");
+        Self::load(&certificate, &key_pem).expect("the certificate was made for this key")
     }
 
     fn issue_with_new_key(
@@ -430,7 +427,7 @@ impl CertificateValidity {
         Self::from_der(der.first().map(|der| der.as_ref()).unwrap_or_default())
     }
 
-    pub(crate) fn from_der(der: &[u8]) -> Result<Self, CertError> {
+    pub fn from_der(der: &[u8]) -> Result<Self, CertError> {
         let (_, certificate) =
             parse_x509_certificate(der).map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
         Ok(Self::from_parsed(&certificate))

@@ -151,7 +151,7 @@ impl Identity {
     }
 
     /// Tells whether both can be the same holder. A missing node matches any node.
-    pub(crate) fn is_compatible_with(&self, other: &Self) -> bool {
+    pub fn is_compatible_with(&self, other: &Self) -> bool {
         self.dc == other.dc && self.role == other.role && can_be_same_node(&self.node, &other.node)
     }
 

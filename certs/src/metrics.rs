@@ -22,15 +22,15 @@ series! {
 }
 
 /// Metrics of the links of a node.
-pub(crate) struct CertMetrics {
-    pub(crate) distrusted: Counter,
+pub struct CertMetrics {
+    pub distrusted: Counter,
     /// Exist before the first rejection, so that alerts notice it.
     refused: BTreeMap<RejectionReason, Counter>,
 }
 
 /// Why a handshake was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum RejectionReason {
+pub enum RejectionReason {
     Expired,
     NotYetValid,
     UnknownAuthority,
@@ -67,7 +67,7 @@ impl CertMetrics {
         Self { distrusted: series.distrusted, refused: refused.into() }
     }
 
-    pub(crate) fn count_rejection(&self, reason: RejectionReason) {
+    pub fn count_rejection(&self, reason: RejectionReason) {
         self.refused[&reason].increment(1);
     }
 }

@@ -88,7 +88,7 @@ pub(crate) enum KeySource {
     Memory,
     #[display("{}", _0.certificate.display())]
     Files(KeyFiles),
-    /// A certificate that is renewed by [`crate::enroll`].
+    /// A certificate that is renewed by `transport::enroll`.
     #[display("{}", _0.certificate.display())]
     Enrolment(KeyFiles),
     #[display("shared secret")]
@@ -113,18 +113,18 @@ pub struct KeyStoreConfig {
 
 /// Counts changes of the certificate and of the authorities, to find connections that use old ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct KeyGeneration {
-    pub(crate) certificate: u64,
-    pub(crate) authorities: u64,
+pub struct KeyGeneration {
+    pub certificate: u64,
+    pub authorities: u64,
 }
 
 /// The current keys of a [`KeyStore`].
 pub struct ActiveKeys {
-    pub(crate) generation: KeyGeneration,
+    pub generation: KeyGeneration,
     bundle: PemBundle,
     pub(crate) certified: Arc<CertifiedKey>,
     /// Derived from the private key, for values that others must not be able to guess.
-    pub(crate) secret: [u8; 32],
+    pub secret: [u8; 32],
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) clients: Arc<dyn ClientCertVerifier>,
     pub(crate) identity: Identity,
@@ -142,7 +142,7 @@ impl WallClock {
 
 /// Provides the time of a [`WallClock`] to rustls.
 #[derive(Debug)]
-pub(crate) struct TlsClock(pub(crate) WallClock);
+pub struct TlsClock(pub WallClock);
 
 impl TimeProvider for TlsClock {
     fn current_time(&self) -> Option<UnixTime> {
@@ -199,23 +199,23 @@ impl KeyStore {
     }
 
     /// Returns when the chain of a peer expires, with this node's trusted authorities.
-    pub(crate) fn expiry_of(&self, chain: &[CertificateDer<'_>]) -> Result<ChainExpiry, CertError> {
+    pub fn expiry_of(&self, chain: &[CertificateDer<'_>]) -> Result<ChainExpiry, CertError> {
         ChainExpiry::new(chain, &self.current().bundle.authorities)
     }
 
-    pub(crate) fn domains(&self) -> &IdentityDomains {
+    pub fn domains(&self) -> &IdentityDomains {
         &self.0.config.domains
     }
 
-    pub(crate) fn clock(&self) -> WallClock {
+    pub fn clock(&self) -> WallClock {
         self.0.clock
     }
 
-    pub(crate) fn metrics(&self) -> &CertMetrics {
+    pub fn metrics(&self) -> &CertMetrics {
         &self.0.config.metrics
     }
 
-    pub(crate) fn provider(&self) -> &Arc<CryptoProvider> {
+    pub fn provider(&self) -> &Arc<CryptoProvider> {
         &self.0.provider
     }
 }
@@ -352,7 +352,7 @@ impl ActiveKeys {
 fn derive_secret(key: &[u8]) -> [u8; 32] {
     let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, key);
     let tag = aws_lc_rs::hmac::sign(&key, b"causeway link secret 1");
-    tag.as_ref().first_chunk().copied().unwrap_or_default()
+    *tag.as_ref().first_chunk().expect("SHA-256 yields 32 bytes")
 }
 
 impl fmt::Debug for KeyStore {

@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// Protocol name (ALPN) of connections on which an agent asks for a certificate. All others need one.
-pub(crate) const ENROLMENT_PROTOCOL: &[u8] = b"causeway-enroll/1";
+pub const ENROLMENT_PROTOCOL: &[u8] = b"causeway-enroll/1";
 
 /// Expected identity of a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub enum AcceptPolicy {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the certificate is for {found}, expected {expected}")]
-pub(crate) struct UnexpectedIdentity {
+pub struct UnexpectedIdentity {
     found: String,
     expected: String,
 }
@@ -81,7 +81,7 @@ impl ExpectedPeer {
     }
 
     /// Expects the same identity as before.
-    pub(crate) fn same_as(peer: &Identity) -> Self {
+    pub fn same_as(peer: &Identity) -> Self {
         Self { dc: Some(peer.dc.clone()), role: peer.role, node: peer.node.clone() }
     }
 
@@ -102,7 +102,7 @@ impl ExpectedPeer {
     }
 
     /// Returns the TLS server name, which gateways use for routing.
-    pub(crate) fn server_name(&self) -> String {
+    pub fn server_name(&self) -> String {
         let dc = self.dc.as_ref().map(|dc| format!("{dc}.")).unwrap_or_default();
         let role = format!("{}.{dc}{}", self.role, crate::identity::CAUSEWAY_DOMAIN);
         let named = self.node.as_ref().map(|node| format!("{node}.{role}"));
@@ -173,7 +173,7 @@ impl UnexpectedIdentity {
 /// the server's certificate. So to accept enrolments, this must be both the verifier and the
 /// resolver, and belong to a single connection.
 #[derive(Debug)]
-pub(crate) struct ClientVerifier {
+pub struct ClientVerifier {
     keys: KeyStore,
     accept: AcceptPolicy,
     is_enrolment: AtomicBool,
@@ -181,14 +181,14 @@ pub(crate) struct ClientVerifier {
 
 /// The side whose certificate is verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CertificateSide {
+pub enum CertificateSide {
     Server,
     Client,
 }
 
 /// Why a certificate is rejected.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CertificateRejection {
+pub enum CertificateRejection {
     #[error("the certificate expired on {0}: replace it")]
     Expired(OffsetDateTime),
     #[error("an intermediate CA of the certificate expired on {0}: replace it in cert_file")]
@@ -287,7 +287,7 @@ impl From<Error> for CertificateRejection {
 }
 
 /// Verifies the chain of an open connection again. Its identity can't have changed.
-pub(crate) fn verify_again(
+pub fn verify_again(
     keys: &KeyStore,
     current: &ActiveKeys,
     side: CertificateSide,
@@ -320,7 +320,7 @@ pub(crate) fn verify_own(
 }
 
 /// Returns a verifier for the certificate of a dialled peer.
-pub(crate) fn peer_verifier(keys: KeyStore, expect: ExpectedPeer) -> Arc<dyn ServerCertVerifier> {
+pub fn peer_verifier(keys: KeyStore, expect: ExpectedPeer) -> Arc<dyn ServerCertVerifier> {
     let provider = Arc::clone(keys.provider());
     let rule: Box<ServerRule> = Box::new(move |end_entity, intermediates, _, now| {
         let verify = || {
@@ -336,7 +336,7 @@ pub(crate) fn peer_verifier(keys: KeyStore, expect: ExpectedPeer) -> Arc<dyn Ser
 }
 
 impl ClientVerifier {
-    pub(crate) fn new(keys: KeyStore, accept: AcceptPolicy) -> Self {
+    pub fn new(keys: KeyStore, accept: AcceptPolicy) -> Self {
         Self { keys, accept, is_enrolment: AtomicBool::new(false) }
     }
 

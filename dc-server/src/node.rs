@@ -49,11 +49,7 @@ use ::server::{
     dispatch::{request_rates::RequestLimiter, server_agent::ServerAgent},
     metrics,
 };
-use certs::{
-    identity::Identity,
-    link::{LinkEndpoint, SocketFactory},
-    store::KeyStore,
-};
+use certs::{identity::Identity, store::KeyStore};
 use cli::release::{self, Revision};
 use futures::future::OptionFuture;
 use lan_agent::{
@@ -80,6 +76,7 @@ use topology::{
     site::{SITE_TAG, WITNESS_TAG},
 };
 use tracing::{error, info, warn};
+use transport::{LinkEndpoint, sockets::SocketFactory};
 use uuid::Builder;
 use wan_federation::pool::gateway_directory;
 

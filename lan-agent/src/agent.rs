@@ -32,11 +32,11 @@ use api::{
     },
 };
 use arc_swap::ArcSwap;
-use certs::coarse_timer::CoarseTimer;
 use serde_json::Value;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use topology::{Datacenter, MemberProfile, duration, hash::short_hash};
+use transport::coarse_timer::CoarseTimer;
 use uuid::{Builder, Uuid};
 
 use self::{
@@ -192,7 +192,7 @@ impl Agent {
         async move {
             tokio::select! {
                 biased;
-                answer = certs::progress::timeout_within(deadline, self.config.transfer_timeout, answer) => match answer {
+                answer = transport::progress::timeout_within(deadline, self.config.transfer_timeout, answer) => match answer {
                     Ok(answer) => self.large_bodies.add(answer?),
                     Err(_) => Err(RpcError::Deadline("no server answered in time".to_owned())),
                 },

@@ -24,7 +24,6 @@ use api::{
     rpc::wire::{decode_reply, decode_request},
 };
 use bytes::Bytes;
-use certs::{enroll, initial, link};
 use lan_agent::{dns, http, pool::encryption};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use server::federation::mirror::{batch::ReplicationBatch, replica::Replica};
@@ -35,6 +34,7 @@ use topology::{
     coordinate::rtt_prober::RttProber,
     gossip::{GossipConfig, GossipEngine, GossipInput, MemberPresence, events::EventGossip},
 };
+use transport::{enroll, initial};
 use uuid::Uuid;
 use wan_federation::{
     gateway::{
@@ -75,7 +75,10 @@ pub const TARGETS: &[FuzzTarget] = &[
     FuzzTarget { name: "encrypted_packet", feed: feed_encrypted_packet },
     FuzzTarget { name: "dns", feed: |bytes| _ = dns::can_parse(bytes) },
     FuzzTarget { name: "http", feed: |bytes| _ = http::parses_request(bytes) },
-    FuzzTarget { name: "link", feed: |bytes| _ = link::parses_frame(bytes.to_vec().into(), bytes) },
+    FuzzTarget {
+        name: "link",
+        feed: |bytes| _ = transport::parses_frame(bytes.to_vec().into(), bytes),
+    },
     FuzzTarget { name: "initial", feed: feed_initial },
     FuzzTarget { name: "enrolment", feed: |bytes| _ = enroll::parses_request(bytes) },
     FuzzTarget { name: "envelope", feed: |bytes| drop(Envelope::decode(bytes, Instant::now())) },

@@ -20,17 +20,17 @@ use bytes::Bytes;
 use certs::{
     ca::{Authority, CertificateSubject, KeyAlgorithm},
     identity::{Identity, IdentityDomains},
-    link::{
-        self, AcceptPolicy, LinkEndpoint, LinkLimits, LinkRequest, PeerService, ReplyFuture,
-        ServiceRejection,
-    },
     store::{KeyStore, PemBundle, WallClock},
+    verify::AcceptPolicy,
 };
 use parking_lot::Mutex;
 use simulated_network::{Link, SimulatedNetwork};
 use time::OffsetDateTime;
 use tokio::{task::JoinHandle, time::Instant};
 use topology::{Datacenter, MemberProfile, NodeId, NodeName, NodeRole, gossip};
+use transport::{
+    LinkEndpoint, LinkLimits, LinkRequest, PeerService, ReplyFuture, ServiceRejection,
+};
 use uuid::Uuid;
 use wan_federation::{
     DatacenterHealth, Detours, Envelope, EnvelopeConsistency, Federation, FederationConfig,
@@ -245,12 +245,12 @@ impl SimulatedFederation {
         let keys = KeyStore::from_memory(bundle, IdentityDomains::default(), self.clock)
             .expect("the key matches the certificate");
         let seed = self.seed ^ self.boots << 32;
-        let lan = link::LinkConfig {
+        let lan = transport::LinkConfig {
             addr: machine.link(),
             me: identity,
             keys: keys.clone(),
             accept: AcceptPolicy::Datacenter(datacenter(id.dc)),
-            profile: link::NetworkProfile::Lan,
+            profile: transport::NetworkProfile::Lan,
             seed: Some(seed),
             limits: LinkLimits::default(),
         };

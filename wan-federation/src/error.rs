@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use certs::error::CallEffect;
 use topology::Datacenter;
+use transport::error::CallEffect;
 
 use crate::protocol::envelope::EnvelopeError;
 

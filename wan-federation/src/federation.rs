@@ -3,7 +3,7 @@
 
 pub(crate) mod driver;
 pub mod inbound;
-mod transport;
+mod link_transport;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,16 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use certs::{
-    error::EndpointError,
-    identity::Identity,
-    link::{
-        self, AcceptPolicy, LinkEndpoint, LinkLimits, LinkRequest, LinkTarget, Listener,
-        SocketFactory,
-    },
-    resolver::HostResolver,
-    store::KeyStore,
-};
+use certs::{identity::Identity, resolver::HostResolver, store::KeyStore, verify::AcceptPolicy};
 use tokio::{
     sync::{Notify, mpsc, oneshot, watch as signal},
     task::JoinSet,
@@ -38,11 +29,15 @@ use topology::{
     gossip::{self, DatacenterRemoval, GossipEngine, GossipInput},
     primary::Primary,
 };
+use transport::{
+    LinkEndpoint, LinkLimits, LinkRequest, LinkTarget, Listener, error::EndpointError,
+    sockets::SocketFactory,
+};
 
 use self::{
     driver::{DueTimes, FederationDriver, local_peers::LocalPeers, paths::WanPaths},
     inbound::{FederationHandler, InboundService},
-    transport::LinkEnvelopeTransport,
+    link_transport::LinkEnvelopeTransport,
 };
 use crate::{
     error::{ForwardError, WanPoolError},
@@ -199,12 +194,12 @@ impl Federation {
         sockets: &dyn SocketFactory,
     ) -> Result<(Self, Runner), EndpointError> {
         let mut me = config.me.clone();
-        let link = link::LinkConfig {
+        let link = transport::LinkConfig {
             addr: config.bind,
             me: Identity::new(me.dc.clone(), me.role, Some(me.name.clone())),
             keys: config.keys.clone(),
             accept: AcceptPolicy::Agents,
-            profile: link::NetworkProfile::Wan,
+            profile: transport::NetworkProfile::Wan,
             seed: (config.randomness == Randomness::Seeded).then_some(config.seed),
             limits: LinkLimits::default(),
         };
@@ -432,7 +427,7 @@ impl Federation {
         for &addr in &addrs {
             let endpoint = self.0.endpoint.clone();
             let request = LinkRequest { kind: FULL_STATE, deadline, body: body.clone() };
-            let target = LinkTarget { addr, expect: link::ExpectedPeer::any_server() };
+            let target = LinkTarget { addr, expect: certs::verify::ExpectedPeer::any_server() };
             calls.spawn(async move { (addr, endpoint.call(&target, request).await) });
         }
 

@@ -27,10 +27,10 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use certs::error::CallEffect;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use topology::Datacenter;
+use transport::error::CallEffect;
 
 use self::{
     attempt::{AttemptLog, CONNECT_TIMEOUT, EnvelopeTransport},

@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use certs::link::ServiceRejection;
 use topology::{Datacenter, MemberStatus, PoolMember, series};
+use transport::ServiceRejection;
 
 use crate::{
     error::ForwardError,

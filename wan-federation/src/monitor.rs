@@ -30,9 +30,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use certs::link::HeartbeatRate;
 use tokio::sync::Notify;
 use topology::{Datacenter, MemberProfile, MemberStatus, NodeName, PoolMember};
+use transport::HeartbeatRate;
 
 use self::{
     assignment::{ServerKey, assigned_servers},

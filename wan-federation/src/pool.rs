@@ -21,11 +21,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use certs::{
-    error::CallError,
-    identity::Identity,
-    link::{ExpectedPeer, GatewayRoutes, LinkEndpoint, LinkRequest, LinkTarget},
-};
+use certs::{identity::Identity, verify::ExpectedPeer};
 use futures::FutureExt;
 use tokio::{task::JoinSet, time::Instant};
 use topology::{
@@ -36,6 +32,7 @@ use topology::{
     overflow::count_overflow,
 };
 use tracing::{debug, warn};
+use transport::{GatewayRoutes, LinkEndpoint, LinkRequest, LinkTarget, error::CallError};
 
 use self::{gateway_directory::GatewayDirectory, inbox::Message};
 use crate::{

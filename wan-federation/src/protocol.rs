@@ -5,7 +5,7 @@
 pub mod envelope;
 pub mod heartbeat;
 
-use certs::link::{RequestKind, ServiceRejection};
+use transport::{RequestKind, ServiceRejection};
 
 /// An envelope with a request for this datacenter.
 pub const ENVELOPE: RequestKind = RequestKind(1);

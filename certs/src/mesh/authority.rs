@@ -106,17 +106,20 @@ impl MeshAuthority {
         let constraints = certificate.basic_constraints().ok().flatten();
         let usage = certificate.key_usage().ok().flatten();
         let purposes = certificate.extended_key_usage().ok().flatten();
-        let reason = match constraints.map(|it| (it.value.ca, it.value.path_len_constraint)) {
-            None | Some((false, _)) => "it is not the certificate of a CA (CA:TRUE)",
-            Some((true, Some(0))) => "its path length of 0 permits no intermediates",
-            _ if usage.is_some_and(|it| !it.value.key_cert_sign()) => {
-                "its key usage does not include keyCertSign"
-            }
-            _ if purposes.is_some_and(|it| !(it.value.server_auth && it.value.client_auth)) => {
-                "its extended key usage does not include both serverAuth and clientAuth"
-            }
-            _ => return Ok(()),
-        };
+        let reason =
+            match constraints.map(|basic| (basic.value.ca, basic.value.path_len_constraint)) {
+                None | Some((false, _)) => "it is not the certificate of a CA (CA:TRUE)",
+                Some((true, Some(0))) => "its path length of 0 permits no intermediates",
+                _ if usage.is_some_and(|usage| !usage.value.key_cert_sign()) => {
+                    "its key usage does not include keyCertSign"
+                }
+                _ if purposes
+                    .is_some_and(|usage| !(usage.value.server_auth && usage.value.client_auth)) =>
+                {
+                    "its extended key usage does not include both serverAuth and clientAuth"
+                }
+                _ => return Ok(()),
+            };
         Err(CertError::UnsuitableRoot(reason))
     }
 
@@ -195,7 +198,10 @@ impl CertificateDetails {
             fingerprint: hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, &der).as_ref()),
             serial: hex(certificate.raw_serial()),
             key_id: hex(key_id(&certificate).unwrap_or_default()),
-            common_name: name.and_then(|it| it.as_str().ok()).unwrap_or_default().to_owned(),
+            common_name: name
+                .and_then(|attribute| attribute.as_str().ok())
+                .unwrap_or_default()
+                .to_owned(),
             key: match key {
                 Ok(key @ PublicKey::RSA(_)) => ("rsa", key.key_size()),
                 key => ("ec", key.map_or(0, |key| key.key_size())),

@@ -51,7 +51,7 @@ impl ServiceIdentity {
         let (_, certificate) =
             parse_x509_certificate(der).map_err(|_| ServiceIdentityError::Missing)?;
         let extension = certificate.subject_alternative_name().ok().flatten();
-        let mut names = extension.iter().flat_map(|it| &it.value.general_names);
+        let mut names = extension.iter().flat_map(|names| &names.value.general_names);
         let uri = names.find_map(|name| match name {
             GeneralName::URI(uri) => Some(*uri),
             _ => None,

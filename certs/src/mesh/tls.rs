@@ -124,15 +124,18 @@ impl<'a> Destination<'a> {
 impl TlsLimits {
     fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
         let all = [(&TLS13, self.excludes_tls13), (&TLS12, self.excludes_tls12)];
-        all.into_iter().filter(|(_, is_excluded)| !is_excluded).map(|(it, _)| it).collect()
+        all.into_iter()
+            .filter(|(_, is_excluded)| !is_excluded)
+            .map(|(version, _)| version)
+            .collect()
     }
 
     fn provider(&self) -> Arc<CryptoProvider> {
         let mut provider = Arc::unwrap_or_clone(provider());
-        provider.cipher_suites.retain(|it| {
+        provider.cipher_suites.retain(|suite| {
             let is_listed =
-                it.suite().as_str().is_some_and(|name| self.cipher_suites.contains(&name));
-            is_listed || self.cipher_suites.is_empty() || it.tls13().is_some()
+                suite.suite().as_str().is_some_and(|name| self.cipher_suites.contains(&name));
+            is_listed || self.cipher_suites.is_empty() || suite.tls13().is_some()
         });
         Arc::new(provider)
     }
@@ -244,7 +247,8 @@ impl MeshTls {
     ) -> Result<(server::TlsStream<S>, ServiceIdentity, MeshProtocol), HandshakeError> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await;
         let start = start.map_err(|error| handshake_error(&error))?;
-        let confirms = start.client_hello().alpn().into_iter().flatten().any(|it| it == CONFIRMED);
+        let confirms =
+            start.client_hello().alpn().into_iter().flatten().any(|protocol| protocol == CONFIRMED);
         let config = if confirms { &self.confirming_server } else { &self.bare_server };
         let stream = start.into_stream(config.clone()).await;
         let stream = stream.map_err(|error| handshake_error(&error))?;
@@ -318,7 +322,9 @@ pub fn handshake_error(error: &io::Error) -> HandshakeError {
 /// Prefers AES-128, which is faster than AES-256, and as strong as the keys of certificates.
 fn provider() -> Arc<CryptoProvider> {
     let mut provider = aws_lc_rs::default_provider();
-    provider.cipher_suites.sort_by_key(|it| it.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     Arc::new(provider)
 }
 

@@ -86,7 +86,7 @@ impl<K: LoadedKeys> ReloadableKeys<K> {
         Ok(Self(Arc::new(KeyState { current, source, config, clock, provider, expires })))
     }
 
-    pub(crate) fn current(&self) -> Arc<K> {
+    pub fn current(&self) -> Arc<K> {
         self.0.current.load_full()
     }
 

@@ -108,7 +108,7 @@ impl SecretKeys {
             }
         };
         let mut authorities = pem::authorities(&self.authorities)?;
-        authorities.extend(derived.iter().map(|it| it.certificate_pem().to_owned()));
+        authorities.extend(derived.iter().map(|authority| authority.certificate_pem().to_owned()));
         Ok(PemBundle { authorities, ..own })
     }
 }
@@ -132,10 +132,12 @@ fn derive_authority(secret: &[u8]) -> Result<Authority, CertError> {
     let extracted = Salt::new(HKDF_SHA256, SALT).extract(secret);
     let expand = |purpose: &[u8]| {
         let mut bytes = [0; 32];
-        let filled = extracted.expand(&[purpose], HKDF_SHA256).and_then(|it| it.fill(&mut bytes));
+        let filled = extracted
+            .expand(&[purpose], HKDF_SHA256)
+            .and_then(|material| material.fill(&mut bytes));
         filled.map(|()| bytes).map_err(|_| rcgen::Error::RingUnspecified)
     };
-    let id = u64::from_be_bytes(expand(b"name")?.first_chunk().copied().unwrap_or_default());
+    let id = u64::from_be_bytes(*expand(b"name")?.first_chunk().expect("32 bytes contain 8"));
     Authority::from_seed(&format!("Causeway shared secret {id:016x}"), &expand(b"key")?)
 }
 
@@ -145,7 +147,11 @@ fn is_fresh(keys: &PemBundle, signer: &Authority, now: OffsetDateTime) -> Result
     let Some(Ok((_, certificate))) = chain.first().map(|der| parse_x509_certificate(der)) else {
         return Ok(false);
     };
-    let issuer = certificate.issuer().iter_common_name().next().and_then(|it| it.as_str().ok());
+    let issuer = certificate
+        .issuer()
+        .iter_common_name()
+        .next()
+        .and_then(|attribute| attribute.as_str().ok());
     let start = certificate.validity().not_before.to_datetime();
     let renewal = start + time::Duration::days(CERTIFICATE_DAYS.into()) / 2;
     Ok(issuer == Some(&signer.validity()?.common_name) && (start..renewal).contains(&now))

@@ -61,7 +61,7 @@ impl LogOptions {
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Log targets of the crates of this project.
-const OWN_CRATES: [&str; 14] = [
+const OWN_CRATES: [&str; 15] = [
     "api",
     "causeway",
     "certs",
@@ -75,6 +75,7 @@ const OWN_CRATES: [&str; 14] = [
     "server",
     "state",
     "topology",
+    "transport",
     "wan_federation",
 ];
 

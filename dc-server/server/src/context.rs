@@ -33,13 +33,13 @@ use api::{
     rpc::{Answer, AnswerMeta, AnswerOutcome, Consistency, Operation, RpcError, RpcRequest},
 };
 use bytes::Bytes;
-use certs::link::LinkEndpoint;
 use lan_agent::{pool::LanPool, servers::server_status::ServerStatus};
 use raft::{Raft, ReadConsistency};
 use serde::{Serialize, de::DeserializeOwned};
 use state::{ApplyResult, LogCommand, WriteOp, command::support::CommandGroup};
 use tokio::time::Instant;
 use topology::Datacenter;
+use transport::LinkEndpoint;
 use uuid::Uuid;
 use wan_federation::Federation;
 

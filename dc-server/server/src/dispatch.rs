@@ -44,12 +44,12 @@ use api::{
         span::{RequestSpan, SpanResult},
     },
 };
-use certs::{link::RETRIES_RENEWED_AFTER, progress};
 use client::forward_proxy::ForwardProxies;
 use raft::{LeadershipStatus, RaftLeader, coordinates::CoordinateWriter};
 use tokio::time::{Instant, timeout_at};
 use topology::{Datacenter, NodeRole, Primary};
 use tracing::{Instrument, debug};
+use transport::{RETRIES_RENEWED_AFTER, progress};
 use wan_federation::{Federation, ForwardError};
 
 use self::{

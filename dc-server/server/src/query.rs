@@ -36,7 +36,6 @@ use api::{
     catalog::CatalogLookup,
     rpc::{Answer, AnswerMeta, AnswerOutcome, Operation, RecordRead, RpcError},
 };
-use certs::wake_queue::WakeQueue;
 use state::{
     ApplyResult,
     catalog::{RejectionCause, WriteRejection},
@@ -45,6 +44,7 @@ use state::{
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 use topology::Datacenter;
+use transport::wake_queue::WakeQueue;
 
 pub use body_cache::StateVersion;
 pub use json::session::describe_session;

@@ -16,7 +16,6 @@ use std::{
 };
 
 use anyhow::Context;
-use certs::link::sockets::KernelSockets;
 use cli::{
     CliCommand,
     account::is_trial,
@@ -39,6 +38,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
+use transport::sockets::KernelSockets;
 use uuid::Uuid;
 
 use self::{pid_file::PidFile, systemd::ServiceManager};

@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use certs::link::SocketFactory;
 use cli::config_text::{ConfigFormat, SourceText};
+use transport::sockets::SocketFactory;
 
 use super::enrolment;
 use crate::config::{self, HostInfo, LoadedConfig, flags::ConfigSources};

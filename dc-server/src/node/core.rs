@@ -3,11 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use anyhow::Context;
-use certs::{
-    identity::Identity,
-    link::{AcceptPolicy, LinkEndpoint, LinkLimits, Listener, NetworkProfile},
-    store::KeyStore,
-};
+use certs::{identity::Identity, store::KeyStore, verify::AcceptPolicy};
 use lan_agent::pool::LanPool;
 use raft::{Raft, disk};
 use server::{
@@ -15,6 +11,7 @@ use server::{
     query::blocking::WaitLimits,
 };
 use topology::MemberProfile;
+use transport::{LinkEndpoint, LinkLimits, Listener, NetworkProfile};
 
 use super::Environment;
 use crate::{config, data_dir::DataDir};
@@ -25,7 +22,7 @@ pub(super) fn bind_link(
     me: &MemberProfile,
     keys: &KeyStore,
 ) -> anyhow::Result<(LinkEndpoint, Listener)> {
-    let settings = certs::link::LinkConfig {
+    let settings = transport::LinkConfig {
         addr,
         me: Identity::new(me.dc.clone(), me.role, Some(me.name.clone())),
         keys: keys.clone(),

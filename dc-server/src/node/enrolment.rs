@@ -9,7 +9,7 @@
 //!
 //! With `auto_encrypt.allow_tls`, but without ACLs and a gossip key, every agent gets a certificate, as in
 //! Consul. The settings are a
-//! configuration with Consul's keys, which the agent loads before its own. [`certs::enroll`] transmits
+//! configuration with Consul's keys, which the agent loads before its own. [`transport::enroll`] transmits
 //! credentials and settings, and issues the certificates.
 
 mod agent;

@@ -9,7 +9,6 @@ use api::{
     wrapped_base64,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use certs::link::LinkEndpoint;
 use lan_agent::pool::{
     LanPool,
     encryption::KeyRing,
@@ -22,6 +21,7 @@ use lan_agent::pool::{
 use raft::Raft;
 use server::{cluster::keyring::RaftCluster, dispatch::Dispatcher};
 use topology::MemberProfile;
+use transport::LinkEndpoint;
 
 use super::Environment;
 use crate::config::{AgentConfig, agent::cluster::GossipKey};

@@ -1,6 +1,5 @@
 //! Configures and starts the leader's tasks.
 
-use certs::link::LinkEndpoint;
 use lan_agent::pool::LanPool;
 use raft::Raft;
 use server::cluster::{
@@ -14,6 +13,7 @@ use server::cluster::{
 };
 use state::autopilot::AutopilotSettings;
 use topology::MemberProfile;
+use transport::LinkEndpoint;
 use wan_federation::Federation;
 
 use super::{BackgroundTask, Environment};

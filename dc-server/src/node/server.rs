@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use api::ordered_watch::OrderedReceiver;
-use certs::link::{LinkEndpoint, Listener};
 use lan_agent::{
     pool::LanPool,
     servers::{link_client::LinkStatePuller, server_status::ServerStatus},
@@ -30,6 +29,7 @@ use server::{
     metrics::RaftMetrics,
     query::{QueryEngine, link_replies::LinkReplies},
 };
+use transport::{LinkEndpoint, Listener};
 use wan_federation::{Federation, Runner};
 
 use super::{

@@ -3,10 +3,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use anyhow::Context;
-use certs::{
-    identity::Identity,
-    link::{self, AcceptPolicy, LinkEndpoint, LinkLimits},
-};
+use certs::{identity::Identity, verify::AcceptPolicy};
 use lan_agent::{
     pool::LanPool,
     servers::{fallback::FallbackServers, link_client::ClientLinkService},
@@ -32,6 +29,7 @@ use server::{
 use state::command::support::CommandGroup;
 use tokio::sync::mpsc;
 use topology::{MemberProfile, gossip, member::CLUSTER_TAG};
+use transport::{LinkEndpoint, LinkLimits};
 use wan_federation::{Detours, Federation, Runner};
 
 use super::{BackgroundTask, Environment, NodeBase};
@@ -104,12 +102,12 @@ pub(super) fn fallback_servers(
 ) -> anyhow::Result<FallbackServers> {
     let NodeBase { me, keys, data_dir, .. } = base;
     let addr = SocketAddr::new(config.addresses.link.bind.ip(), 0);
-    let settings = link::LinkConfig {
+    let settings = transport::LinkConfig {
         addr,
         me: Identity::new(me.dc.clone(), me.role, Some(me.name.clone())),
         keys: keys.clone(),
         accept: AcceptPolicy::Servers,
-        profile: link::NetworkProfile::Wan,
+        profile: transport::NetworkProfile::Wan,
         seed: None,
         limits: LinkLimits::default(),
     };

@@ -7,11 +7,7 @@ use api::{
     definition::{self, CheckDefinition, OUTPUT_LEN_MAX, SIDECAR_PORTS},
     rpc::{Blocking, Operation, RecordRead, RpcRequest, acl::Confidential},
 };
-use certs::{
-    identity::Identity,
-    link::{self, AcceptPolicy, LinkEndpoint},
-    store::KeyStore,
-};
+use certs::{identity::Identity, store::KeyStore, verify::AcceptPolicy};
 use lan_agent::{
     agent::{self, Agent, anti_entropy, coordinates},
     local::{self, CheckControl, LocalServices, state::DefinitionSource},
@@ -32,6 +28,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use topology::{MemberProfile, gossip::GossipConfig, hash::mix};
+use transport::LinkEndpoint;
 
 use crate::{
     Failure, link_socket::UnbatchedSockets, shared_socket::SharedSocket, unlisted::UnlistedPuller,
@@ -106,12 +103,12 @@ impl AgentStart {
     }
 
     fn link(&self) -> Result<LinkEndpoint, Failure> {
-        let config = link::LinkConfig {
+        let config = transport::LinkConfig {
             addr: SocketAddr::new(self.me.addr.ip(), 0),
             me: self.identity.clone(),
             keys: self.keys.clone(),
             accept: AcceptPolicy::Datacenter(self.me.dc.clone()),
-            profile: link::NetworkProfile::Lan,
+            profile: transport::NetworkProfile::Lan,
             seed: None,
             limits: Default::default(),
         };
@@ -171,7 +168,7 @@ impl AgentStart {
             revision: "",
             build_date: None,
             request_timeout: agent::REQUEST_TIMEOUT,
-            transfer_timeout: certs::progress::EXTENSION_MAX,
+            transfer_timeout: transport::progress::EXTENSION_MAX,
             drain_time: Duration::ZERO,
             remote_scripts: false,
             translate_wan: false,

@@ -11,12 +11,9 @@ use std::{
     task::{Context, Poll},
 };
 
-use certs::link::{
-    SocketFactory,
-    sockets::{
-        AsyncUdpSocket, KernelSockets, TcpSockets, UdpPoller,
-        udp::{RecvMeta, Transmit},
-    },
+use transport::sockets::{
+    AsyncUdpSocket, KernelSockets, SocketFactory, TcpSockets, UdpPoller,
+    udp::{RecvMeta, Transmit},
 };
 
 pub(crate) struct UnbatchedSockets;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use api::rpc::SendFuture;
 use bytes::Bytes;
-use certs::link::{LinkEndpoint, PathState};
 use lan_agent::{pool::StatePuller, servers::link_client::LinkStatePuller};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::Instant};
 use topology::{MemberProfile, gossip::GossipConfig, msgpack};
+use transport::{LinkEndpoint, PathState};
 
 use crate::agent::AgentStart;
 

@@ -59,7 +59,7 @@ pub(crate) fn agent(
         revision: "abc",
         build_date: Some("2026-11-21T04:00:00Z"),
         request_timeout: REQUEST_TIMEOUT,
-        transfer_timeout: certs::progress::EXTENSION_MAX,
+        transfer_timeout: transport::progress::EXTENSION_MAX,
         drain_time: Duration::ZERO,
         remote_scripts: false,
         default_intention: Default::default(),

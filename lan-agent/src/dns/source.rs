@@ -103,8 +103,8 @@ mod tests {
         catalog::{AnswerFormat, LookupSubject, Selection},
         rpc::{Answer, RpcRequest, SendFuture},
     };
-    use certs::progress::Progress;
     use tokio::{sync::watch, time::sleep};
+    use transport::progress::Progress;
 
     use super::*;
     use crate::{

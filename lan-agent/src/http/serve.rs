@@ -15,7 +15,6 @@ use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 use axum::Router;
 use certs::{
     https::{HandshakeError, HttpsAcceptor},
-    wake_queue::WakeQueue,
     warning_limiter::WarningLimiter,
 };
 use client::exchange::IoStream;
@@ -47,6 +46,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::{debug, warn};
+use transport::wake_queue::WakeQueue;
 
 use super::{
     AdjustableLimit, Config, Endpoints,

@@ -24,9 +24,10 @@ use api::{
 };
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use certs::link::{ExpectedPeer, LinkEndpoint, LinkRequest, LinkTarget, RequestKind};
+use certs::verify::ExpectedPeer;
 use futures::future::join_all;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
+use transport::{LinkEndpoint, LinkRequest, LinkTarget, RequestKind};
 
 use tokio::{
     task::spawn_blocking,

@@ -22,8 +22,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use certs::link::RequestKind;
 use topology::{MemberProfile, MemberStatus, NodeRole, PoolMember, gossip::PoolScope};
+use transport::RequestKind;
 
 use super::{Config, LanPoolError};
 

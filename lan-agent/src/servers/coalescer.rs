@@ -14,9 +14,9 @@
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use api::rpc::{Answer, RpcError};
-use certs::progress::Progress;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::watch, time::Instant};
+use transport::progress::Progress;
 
 /// Requests wait for the current call only if it started less than this long ago. Otherwise they
 /// are sent individually.

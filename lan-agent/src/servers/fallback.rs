@@ -10,14 +10,12 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use api::rpc::{Answer, Consistency, Operation, RecordRead, RpcError, RpcRequest, wire};
 use arc_swap::ArcSwap;
-use certs::link::{
-    GatewayRoutes, HeartbeatRate, LinkEndpoint, LinkRequest, LinkTarget, RequestKind,
-};
 use host::files::saved_file::SavedFile;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 use topology::{Datacenter, NodeName};
 use tracing::{debug, info};
+use transport::{GatewayRoutes, HeartbeatRate, LinkEndpoint, LinkRequest, LinkTarget, RequestKind};
 use uuid::Uuid;
 
 use super::{

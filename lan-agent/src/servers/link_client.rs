@@ -27,14 +27,7 @@ use std::{
 
 use api::rpc::{Answer, RpcError, RpcRequest, SendFuture};
 use bytes::Bytes;
-use certs::{
-    coarse_timer::CoarseTimer,
-    identity::Identity,
-    link::{
-        HeartbeatRate, LinkEndpoint, LinkRequest, LinkTarget, PathState, PeerPath, PeerService,
-        RARE_HEARTBEAT_INTERVAL, ReplyFuture, RequestKind, ServiceRejection,
-    },
-};
+use certs::identity::Identity;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, watch},
@@ -42,6 +35,10 @@ use tokio::{
 };
 use topology::{Datacenter, MemberProfile};
 use tracing::{Instrument, debug, info, warn};
+use transport::{
+    HeartbeatRate, LinkEndpoint, LinkRequest, LinkTarget, PathState, PeerPath, PeerService,
+    RARE_HEARTBEAT_INTERVAL, ReplyFuture, RequestKind, ServiceRejection, coarse_timer::CoarseTimer,
+};
 
 use super::{
     fallback::FallbackServers,

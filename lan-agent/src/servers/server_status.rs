@@ -6,12 +6,12 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use certs::link::{PeerPath, RARE_HEARTBEAT_INTERVAL};
 use tokio::{
     sync::watch,
     time::{Instant, timeout_at},
 };
 use topology::{NodeRole, gossip::SMALL_POOL_MAX};
+use transport::{PeerPath, RARE_HEARTBEAT_INTERVAL};
 
 /// How long an agent without a connection looks for another server before it counts as
 /// disconnected: several round trips and handshakes of any LAN.

@@ -91,7 +91,7 @@ impl SimulatedCluster {
             revision: "",
             build_date: None,
             request_timeout: agent::REQUEST_TIMEOUT,
-            transfer_timeout: certs::progress::EXTENSION_MAX,
+            transfer_timeout: transport::progress::EXTENSION_MAX,
             drain_time: Duration::ZERO,
             remote_scripts: false,
             translate_wan: false,

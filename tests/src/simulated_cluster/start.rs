@@ -8,10 +8,7 @@ use api::{
     failover_policy::FailoverPolicy,
     rpc::{acl::Confidential, keyring::IndexedKeys},
 };
-use certs::{
-    identity::Identity,
-    link::{self, AcceptPolicy, LinkEndpoint, LinkLimits, Listener},
-};
+use certs::{identity::Identity, verify::AcceptPolicy};
 use lan_agent::{
     pool::{
         self, LanPool,
@@ -69,6 +66,7 @@ use tempfile::TempDir;
 use time::OffsetDateTime;
 use tokio::sync::mpsc;
 use topology::{Datacenter, MemberProfile, NodeRole, gossip};
+use transport::{LinkEndpoint, LinkLimits, Listener};
 use wan_federation::{Detours, Federation, Randomness, Runner};
 
 use crate::credentials::Credentials;
@@ -344,12 +342,12 @@ impl NodeStart {
     fn link(&self) -> (LinkEndpoint, Listener) {
         let me = &self.me;
         let identity = Identity::new(me.dc.clone(), me.role, Some(me.name.clone()));
-        let config = link::LinkConfig {
+        let config = transport::LinkConfig {
             addr: me.link.unwrap_or(SocketAddr::new(me.addr.ip(), 0)),
             keys: self.credentials.issue(&identity, self.wall_time),
             me: identity,
             accept: AcceptPolicy::Datacenter(me.dc.clone()),
-            profile: link::NetworkProfile::Lan,
+            profile: transport::NetworkProfile::Lan,
             seed: Some(self.seed),
             limits: LinkLimits::default(),
         };

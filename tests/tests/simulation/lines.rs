@@ -7,7 +7,6 @@ use api::{
     rpc::{Answer, Operation, RecordRead, RecordWrite, RpcError, RpcRequest},
 };
 use bytes::Bytes;
-use certs::{error::ConnectError, link::LinkTarget};
 use lan_agent::servers::rpc_client::RpcClient;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use simulated_network::{Link, simulate};
@@ -18,6 +17,7 @@ use tests::{
     simulated_federation::{ServerId, SimulatedFederation, datacenter},
 };
 use tokio::time::{Instant, sleep};
+use transport::{LinkTarget, error::ConnectError};
 use uuid::Uuid;
 use wan_federation::{DatacenterHealth, Degradation};
 

@@ -3,7 +3,7 @@
 //!
 //! A failure lists all violations and how to fix them.
 
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
+#![allow(clippy::unwrap_used, reason = "tests panic on errors")]
 
 mod links;
 mod repository;
@@ -13,28 +13,44 @@ use std::{
     fs,
 };
 
-use tests::{root, source::Source};
+use tests::{
+    root,
+    source::{Function, Source},
+};
 
 /// Maximum lines per file, without tests. Above 500 only if the topic is whole.
 const FILE_LINES_MAX: usize = 700;
 
-/// Maximum lines per function.
+/// Maximum lines of code per function. Blank lines and comments do not count.
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 23] = [
+const CRATES: [(&str, &[&str]); 24] = [
     ("decisions", &[]),
     ("causeway-controller", &["decisions"]),
     ("seeds", &[]),
     ("simulated-network", &[]),
     ("topology", &["seeds", "simulated-network"]),
-    ("certs", &["simulated-network", "topology"]),
+    ("certs", &["topology"]),
+    ("transport", &["simulated-network", "topology", "certs"]),
     ("api", &["topology"]),
     ("answers", &["topology", "api"]),
     ("client", &["topology", "certs", "answers"]),
     ("host", &["topology"]),
-    ("lan-agent", &["simulated-network", "topology", "certs", "api", "answers", "client", "host"]),
-    ("wan-federation", &["seeds", "simulated-network", "topology", "certs"]),
+    (
+        "lan-agent",
+        &[
+            "simulated-network",
+            "topology",
+            "certs",
+            "transport",
+            "api",
+            "answers",
+            "client",
+            "host",
+        ],
+    ),
+    ("wan-federation", &["seeds", "simulated-network", "topology", "certs", "transport"]),
     ("state", &["topology", "api"]),
     ("raft", &["seeds", "simulated-network", "topology", "certs", "api", "state"]),
     (
@@ -43,6 +59,7 @@ const CRATES: [(&str, &[&str]); 23] = [
             "seeds",
             "topology",
             "certs",
+            "transport",
             "api",
             "answers",
             "client",
@@ -55,9 +72,12 @@ const CRATES: [(&str, &[&str]); 23] = [
     ),
     ("cli", &["topology", "certs", "api", "answers", "client", "host", "state"]),
     ("discovery", &["topology", "api", "answers", "client"]),
-    ("proxy", &["topology", "certs", "api", "answers", "host", "client", "discovery"]),
+    ("proxy", &["topology", "certs", "transport", "api", "answers", "host", "client", "discovery"]),
     ("xds", &["topology", "certs", "api", "host", "lan-agent", "client", "discovery"]),
-    ("drills", &["topology", "certs", "api", "answers", "client", "host", "wan-federation"]),
+    (
+        "drills",
+        &["topology", "certs", "transport", "api", "answers", "client", "host", "wan-federation"],
+    ),
     ("web-ui", &["topology", "api", "answers", "host", "drills"]),
     (
         "dc-server",
@@ -67,6 +87,7 @@ const CRATES: [(&str, &[&str]); 23] = [
             "simulated-network",
             "topology",
             "certs",
+            "transport",
             "api",
             "answers",
             "client",
@@ -91,6 +112,7 @@ const CRATES: [(&str, &[&str]); 23] = [
             "simulated-network",
             "topology",
             "certs",
+            "transport",
             "api",
             "client",
             "host",
@@ -110,13 +132,22 @@ const CRATES: [(&str, &[&str]); 23] = [
     ),
 ];
 
+/// The layers of the crate transport, from the lowest to the highest.
+const TRANSPORT_LAYERS: [&str; 4] = ["frames", "connections", "calls", "endpoint"];
+
 /// External crates, the crates that may use them, and the reason.
-const CRATE_OWNERS: [(&[&str], &[&str], &str); 5] = [
+const CRATE_OWNERS: [(&[&str], &[&str], &str); 7] = [
     (
-        &["quinn", "quinn-proto", "rustls", "tokio-rustls", "rcgen"],
-        &["certs"],
-        "only certs handles TLS and QUIC: use certs::link, certs::store or certs::ca",
+        &["quinn", "quinn-proto"],
+        &["transport"],
+        "only transport handles QUIC: use its LinkEndpoint",
     ),
+    (
+        &["rustls", "tokio-rustls"],
+        &["certs", "transport"],
+        "only certs and transport handle TLS: use certs::https, certs::mesh or certs::store",
+    ),
+    (&["rcgen"], &["certs"], "only certs creates certificates: use certs::ca"),
     (
         &["openraft", "openraft-rt", "openraft-rt-tokio"],
         &["raft", "tests"],
@@ -191,6 +222,7 @@ fn sources() -> Vec<Source> {
 /// Returns the directory of a crate.
 fn directory_of(name: &str) -> &str {
     match name {
+        "transport" => "certs/transport",
         "api" => "lan-agent/api",
         "answers" => "lan-agent/answers",
         "client" => "lan-agent/client",
@@ -214,6 +246,7 @@ fn directory_of(name: &str) -> &str {
 
 fn crate_of(path: &str) -> &str {
     let nested = [
+        "transport",
         "api",
         "answers",
         "client",
@@ -268,6 +301,27 @@ fn names_crate(source: &Source, name: &str) -> Vec<usize> {
     positions.map(|position| source.line(position)).collect()
 }
 
+/// Counts the lines of a function without blank lines and comments. Lines of strings count.
+fn code_lines(source: &Source, function: &Function) -> usize {
+    let lines = source.text.lines().skip(function.lines.start - 1).take(function.lines.len());
+    lines.map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("//")).count()
+}
+
+/// Describes the modules that are part of a cycle or use one. `uses` has the imports of each module.
+fn cycles(prefix: &str, mut uses: BTreeMap<&str, BTreeSet<&str>>) -> Vec<String> {
+    // Remove modules that use no remaining ones until nothing changes. Cycles are left over.
+    loop {
+        let remaining: BTreeSet<&str> = uses.keys().copied().collect();
+        uses.retain(|module, used| {
+            used.iter().any(|other| other != module && remaining.contains(other))
+        });
+        if uses.len() == remaining.len() {
+            break;
+        }
+    }
+    uses.iter().map(|(module, used)| format!("{prefix}{module} uses {used:?}")).collect()
+}
+
 #[test]
 fn crates_depend_only_on_lower_layers() {
     let mut violations = Vec::new();
@@ -316,19 +370,54 @@ fn modules_form_no_cycles() {
                 uses.entry(module).or_default().extend(source.used_modules());
             }
         }
-        // Remove modules that use no remaining ones until nothing changes. Cycles are left over.
-        loop {
-            let remaining: BTreeSet<&str> = uses.keys().copied().collect();
-            let before = remaining.len();
-            uses.retain(|module, used| {
-                used.iter().any(|other| other != module && remaining.contains(other))
-            });
-            if uses.len() == before {
-                break;
+        assert_none(cycles(&prefix, uses));
+    }
+}
+
+#[test]
+fn the_transport_imports_only_lower_layers() {
+    let mut violations = Vec::new();
+    for source in sources().iter().filter(|source| !source.path.contains("tests")) {
+        let Some(path) = source.path.strip_prefix("certs/transport/src/") else { continue };
+        let module = path.split('/').next().unwrap_or(path).trim_end_matches(".rs");
+        if ["lib", "enroll"].contains(&module) {
+            continue;
+        }
+
+        // The remaining modules outside of the layers are below all of them.
+        let level = TRANSPORT_LAYERS.iter().position(|layer| *layer == module).unwrap_or(0);
+        for used in source.used_modules() {
+            // `lib.rs` exports the types of all layers, so a path through it would hide the layer.
+            let is_module = root().join(format!("certs/transport/src/{used}.rs")).exists();
+            if !is_module || used == "enroll" || TRANSPORT_LAYERS[level..].contains(&used) {
+                violations.push(format!(
+                    "{}: uses crate::{used}: import lower layers by their module, and the own layer with `super::`",
+                    source.path
+                ));
             }
         }
-        let cycles = uses.iter().map(|(module, used)| format!("{prefix}{module} uses {used:?}"));
-        assert_none(cycles.collect());
+    }
+    assert_none(violations);
+}
+
+#[test]
+fn the_files_of_a_transport_layer_form_no_cycles() {
+    let sources = sources();
+    for layer in TRANSPORT_LAYERS {
+        let prefix = format!("certs/transport/src/{layer}/");
+        // A file imports its siblings with `super::`, but `used_modules` looks for `crate::`.
+        let files: Vec<Source> = sources
+            .iter()
+            .filter_map(|source| {
+                let name = source.path.strip_prefix(&prefix)?.trim_end_matches(".rs");
+                let text = source.text.replace("crate::", "lower::").replace("super::", "crate::");
+                Some(Source::new(name, text))
+            })
+            .collect();
+        assert!(!files.is_empty(), "{prefix} has no files");
+
+        let uses = files.iter().map(|file| (file.path.as_str(), file.used_modules()));
+        assert_none(cycles(&prefix, uses.collect()));
     }
 }
 
@@ -455,14 +544,14 @@ fn files_and_functions_are_short() {
             ));
         }
         for function in source.functions() {
-            if function.lines.len() > FUNCTION_LINES_MAX {
+            let lines = code_lines(&source, &function);
+            if lines > FUNCTION_LINES_MAX {
                 violations.push(format!(
-                    "{}:{}: fn {} has {} lines, the limit is {FUNCTION_LINES_MAX}: extract functions",
+                    "{}:{}: fn {} has {lines} lines of code, the limit is {FUNCTION_LINES_MAX}: extract functions",
                     source.path,
                     function.lines.start,
                     function.name,
-                    function.lines.len(),
-                ));
+                                    ));
             }
         }
     }

@@ -11,7 +11,7 @@ pub(crate) mod paths;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use certs::{link::LinkRequest, resolver::HostResolver};
+use certs::resolver::HostResolver;
 use tokio::{
     sync::{Notify, mpsc},
     time::{Instant, sleep_until},
@@ -21,6 +21,7 @@ use topology::{
     gossip::{DatacenterRemoval, GossipInput},
 };
 use tracing::{debug, info, warn};
+use transport::LinkRequest;
 
 use self::{local_peers::LocalPeers, paths::WanPaths};
 use super::inbound::FederationHandler;

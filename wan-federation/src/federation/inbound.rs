@@ -8,10 +8,7 @@
 use std::{collections::BTreeMap, fmt, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use certs::{
-    identity::Identity,
-    link::{LinkRequest, PeerService, ReplyFuture, RequestKind, ServiceRejection},
-};
+use certs::identity::Identity;
 use tokio::sync::{mpsc, oneshot};
 use topology::{
     Datacenter, MemberProfile, NodeRole,
@@ -19,6 +16,7 @@ use topology::{
     gossip::{ClusterConflict, DatacenterRemoval},
 };
 use tracing::debug;
+use transport::{LinkRequest, PeerService, ReplyFuture, RequestKind, ServiceRejection};
 
 use crate::{
     BoxedFuture,

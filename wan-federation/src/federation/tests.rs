@@ -9,12 +9,12 @@ use bytes::Bytes;
 use certs::{
     ca::{Authority, CertificateSubject, KeyAlgorithm},
     identity::IdentityDomains,
-    link::{PeerService, ReplyFuture, ServiceRejection, sockets::KernelSockets},
     store::{PemBundle, WallClock},
 };
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use topology::{NodeId, NodeName, NodeRole};
+use transport::{PeerService, ReplyFuture, ServiceRejection, sockets::KernelSockets};
 use uuid::Uuid;
 
 use super::*;
@@ -121,13 +121,13 @@ impl TestFederation {
             key: issued.key_pem,
             authorities: vec![trusted.authority.certificate_pem().to_owned()],
         };
-        let config = link::LinkConfig {
+        let config = transport::LinkConfig {
             addr: "127.0.0.1:0".parse().unwrap(),
             me,
             keys: KeyStore::from_memory(bundle, IdentityDomains::default(), WallClock::System)
                 .unwrap(),
             accept: AcceptPolicy::Servers,
-            profile: link::NetworkProfile::Wan,
+            profile: transport::NetworkProfile::Wan,
             seed: None,
             limits: LinkLimits::default(),
         };
@@ -147,12 +147,12 @@ impl TestFederation {
         };
         let keys =
             KeyStore::from_memory(bundle, IdentityDomains::default(), WallClock::System).unwrap();
-        let lan = link::LinkConfig {
+        let lan = transport::LinkConfig {
             addr: "127.0.0.1:0".parse().unwrap(),
             me,
             keys: keys.clone(),
             accept: AcceptPolicy::Datacenter(dc.clone()),
-            profile: link::NetworkProfile::Lan,
+            profile: transport::NetworkProfile::Lan,
             seed: None,
             limits: LinkLimits::default(),
         };
@@ -362,7 +362,7 @@ async fn requests_with_wrong_certificate_are_rejected() {
     for ((endpoint, _listener), reason) in senders {
         let to = LinkTarget {
             addr: federation.server("a1").me().addr,
-            expect: link::ExpectedPeer::any_server(),
+            expect: certs::verify::ExpectedPeer::any_server(),
         };
         for kind in [FULL_STATE, GOSSIP_PACKET, ENVELOPE] {
             let deadline = Instant::now() + LIVENESS;
@@ -398,7 +398,7 @@ async fn request_of_another_datacenter_is_relayed_once_without_loops() {
         let body = envelope.encode().unwrap();
         let to = LinkTarget {
             addr: federation.server("a1").me().addr,
-            expect: link::ExpectedPeer::any_server(),
+            expect: certs::verify::ExpectedPeer::any_server(),
         };
         let reply = endpoint.call(&to, LinkRequest { kind: RELAY, deadline, body }).await;
         match reply {

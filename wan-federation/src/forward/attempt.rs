@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use certs::{error::CallEffect, progress};
 use tokio::{sync::watch, time::Instant};
 use tracing::debug;
+use transport::{error::CallEffect, progress};
 
 use crate::{
     BoxedFuture,

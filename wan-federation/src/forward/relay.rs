@@ -15,7 +15,8 @@
 use std::ops::ControlFlow;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use certs::{error::CallEffect, identity::Identity, link::ServiceRejection};
+use certs::identity::Identity;
+use transport::{ServiceRejection, error::CallEffect};
 
 use super::{
     attempt::{EnvelopeSendError, SHORT_CONNECT_TIMEOUT},

@@ -7,13 +7,13 @@
 use std::{ops::ControlFlow, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use certs::{error::CallEffect, link::RETRIES_RENEWED_AFTER, progress::Progress};
 use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     time::{Instant, timeout},
 };
 use tracing::debug;
+use transport::{RETRIES_RENEWED_AFTER, error::CallEffect, progress::Progress};
 
 use super::attempt::{
     AttemptLog, EnvelopeSendError, EnvelopeTransport, ForwardAction, RetryTarget,

@@ -77,7 +77,7 @@ impl EnvelopeTransport for ScriptedTransport {
                 ServerScript::Long(time) => {
                     tokio::time::sleep(time).await;
                     for _ in 0..60 {
-                        certs::progress::Progress::current().record();
+                        transport::progress::Progress::current().record();
                         tokio::time::sleep(Duration::from_secs(1)).await;
                     }
                     Ok(name)

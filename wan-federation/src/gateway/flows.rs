@@ -18,8 +18,8 @@ use std::{
     time::Duration,
 };
 
-use certs::initial::{QuicHeader, QuicPacketType};
 use topology::gateway::CONNECTION_ID_LEN;
+use transport::initial::{QuicHeader, QuicPacketType};
 
 use self::{
     flow::{ConnectionId, Flow, FlowOrigin},

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use certs::link::ExpectedPeer;
+use certs::verify::ExpectedPeer;
 use topology::{Datacenter, NodeName, NodeRole, gateway};
 
 /// The maximum number of servers in a datacenter. Raft is slow with more than a dozen.

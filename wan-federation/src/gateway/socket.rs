@@ -7,9 +7,9 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
 };
 
-use certs::link::sockets::udp::{EcnCodepoint, RecvMeta, Transmit, UdpSocketState};
 use parking_lot::Mutex;
 use tokio::{io::Interest, net::UdpSocket, task::yield_now};
+use transport::sockets::udp::{EcnCodepoint, RecvMeta, Transmit, UdpSocketState};
 
 /// The maximum number of buffers filled per call.
 const BATCH: usize = 8;

@@ -6,11 +6,8 @@ use bytes::Bytes;
 use certs::{
     ca::{Authority, CertificateSubject, KeyAlgorithm},
     identity::{Identity, IdentityDomains},
-    link::{
-        self, AcceptPolicy, ExpectedPeer, GatewayRoutes, LinkEndpoint, LinkLimits, LinkReply,
-        LinkRequest, LinkTarget, PeerService, ReplyFuture, RequestKind, sockets::KernelSockets,
-    },
     store::{KeyStore, PemBundle, WallClock},
+    verify::{AcceptPolicy, ExpectedPeer},
 };
 use tokio::{
     net::UdpSocket,
@@ -19,6 +16,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 use topology::{NodeName, NodeRole, gateway::virtual_addr};
+use transport::{
+    GatewayRoutes, LinkEndpoint, LinkLimits, LinkReply, LinkRequest, LinkTarget, PeerService,
+    ReplyFuture, RequestKind, sockets::KernelSockets,
+};
 
 use super::{Gateway, GatewayConfig, flows::FlowLimits};
 
@@ -58,12 +59,12 @@ fn node(authority: &Authority, dc: &str, name: &'static str) -> (LinkEndpoint, J
         key: issued.key_pem,
         authorities: vec![authority.certificate_pem().to_owned()],
     };
-    let config = link::LinkConfig {
+    let config = transport::LinkConfig {
         addr: any(),
         me,
         keys: KeyStore::from_memory(bundle, IdentityDomains::default(), WallClock::System).unwrap(),
         accept: AcceptPolicy::Servers,
-        profile: link::NetworkProfile::Wan,
+        profile: transport::NetworkProfile::Wan,
         seed: None,
         limits: LinkLimits::default(),
     };

@@ -18,7 +18,7 @@
 
 use std::time::Duration;
 
-use certs::link::{HEARTBEAT_INTERVAL, silence_limit};
+use transport::{HEARTBEAT_INTERVAL, silence_limit};
 
 use super::{OBSERVERS_MIN, Observation, ObservedServer, PathStatus};
 

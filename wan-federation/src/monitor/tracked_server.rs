@@ -2,8 +2,8 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use certs::link::HeartbeatRate;
 use tokio::sync::watch;
+use transport::HeartbeatRate;
 
 use super::{FIRST_DIAL_TIMEOUT, LinkState, PathReport, SILENT_AFTER, STALE_AFTER};
 use crate::{

@@ -9,8 +9,8 @@ use std::{
     time::Duration,
 };
 
-use certs::link::GatewayRoutes;
 use topology::{Datacenter, MemberProfile, MemberStatus, NodeName, PoolMember, gateway};
+use transport::GatewayRoutes;
 
 use super::seeds;
 

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use certs::{
     ca::{Authority, CertificateSubject, KeyAlgorithm},
     identity::{Identity, IdentityDomains},
-    link::{AcceptPolicy, LinkConfig, LinkLimits, NetworkProfile as Network, sockets},
     store::{KeyStore, PemBundle, WallClock},
+    verify::AcceptPolicy,
 };
 use topology::{
     NodeId, NodeRole,
     gossip::{self, GossipOutput},
 };
+use transport::{LinkConfig, LinkLimits, NetworkProfile as Network, sockets};
 use uuid::Uuid;
 
 use super::*;

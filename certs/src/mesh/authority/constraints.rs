@@ -13,7 +13,7 @@ pub fn check_path_len(root: &str, authorities: usize) -> Result<(), CertError> {
     let der = first_certificate(root)?;
     let certificate = parse(&der)?;
     let constraints = certificate.basic_constraints().ok().flatten();
-    let limit = constraints.and_then(|it| it.value.path_len_constraint);
+    let limit = constraints.and_then(|extension| extension.value.path_len_constraint);
     if limit.is_some_and(|limit| (limit as usize) < authorities) {
         return Err(CertError::UnsuitableRoot("its path length permits no further authority"));
     }
@@ -60,7 +60,7 @@ fn permits(
     let Ok(Some(constraints)) = root.name_constraints() else { return true };
     let lists = [&constraints.value.permitted_subtrees, &constraints.value.excluded_subtrees];
     let [permitted, excluded] =
-        lists.map(|list| list.iter().flatten().filter_map(|it| contains(&it.base)).max());
+        lists.map(|list| list.iter().flatten().filter_map(|subtree| contains(&subtree.base)).max());
     permitted != Some(false) && excluded != Some(true)
 }
 

@@ -5,9 +5,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use certs::link::RENEWAL_DURATION_MAX;
 use futures::{StreamExt, TryStreamExt, stream};
 use time::OffsetDateTime;
+use transport::RENEWAL_DURATION_MAX;
 
 use crate::{
     http_client::{HttpClient, ensure_success},

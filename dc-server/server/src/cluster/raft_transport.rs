@@ -4,10 +4,6 @@ pub mod directory;
 
 use api::rpc::SendFuture;
 use bytes::Bytes;
-use certs::{
-    error::CallError,
-    link::{LinkEndpoint, LinkRequest, LinkTarget, RequestKind},
-};
 use lan_agent::pool::{JoinError, LanPool};
 use raft::{
     network::{RaftTransport, RaftTransportError},
@@ -16,6 +12,7 @@ use raft::{
 use state::command::support::CommandGroup;
 use tokio::time::Instant;
 use topology::Datacenter;
+use transport::{LinkEndpoint, LinkRequest, LinkTarget, RequestKind, error::CallError};
 
 use self::directory::{ServerDirectory, knows_commands};
 

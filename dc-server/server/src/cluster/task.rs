@@ -12,7 +12,6 @@ use std::{
     time::Duration,
 };
 
-use certs::link::{LinkEndpoint, LinkRequest, LinkTarget};
 use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
 use host::metrics::count_overflow;
 use lan_agent::pool::{JoinError, LanPool};
@@ -25,6 +24,7 @@ use state::{
 use tokio::time::{Instant, timeout};
 use topology::{Datacenter, MemberStatus, NodeName, PoolMember};
 use tracing::{debug, info, warn};
+use transport::{LinkEndpoint, LinkRequest, LinkTarget};
 use uuid::Uuid;
 use wan_federation::Federation;
 

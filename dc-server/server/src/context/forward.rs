@@ -9,16 +9,16 @@ use api::{
         wire::{BodyDigest, decode_reply, encode_remote_request, encode_request},
     },
 };
-use certs::{
-    error::{CallEffect, CallError},
-    link::{LinkRequest, LinkTarget},
-};
 use futures::future::join_all;
 use lan_agent::servers::link_client::RPC;
 use raft::RaftLeader;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use topology::{Datacenter, MemberProfile, NodeName, NodeRole};
 use tracing::debug;
+use transport::{
+    LinkRequest, LinkTarget,
+    error::{CallEffect, CallError},
+};
 use wan_federation::{
     DatacenterHealth, Envelope, Federation, ForwardError, Forwarded,
     protocol::{REFUSED_LEADERLESS, REFUSED_OUTCOME_UNKNOWN},

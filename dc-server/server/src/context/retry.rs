@@ -11,10 +11,10 @@ use api::{
     ordered_watch::OrderedReceiver,
     rpc::{Operation, RpcError, RpcRequest, operation::RaftChange},
 };
-use certs::error::CallEffect;
 use lan_agent::servers::server_status::ServerStatus;
 use raft::{LeadershipStatus, RaftError, RaftLeader, coordinates::CoordinateUpdateError};
 use tokio::time::timeout;
+use transport::error::CallEffect;
 
 #[derive(Debug, PartialEq, Eq, derive_more::From)]
 pub(crate) enum RetryReason {

@@ -11,10 +11,7 @@ use api::rpc::{
     wire::{decode_request_until, sender_span},
 };
 use bytes::Bytes;
-use certs::{
-    identity::Identity,
-    link::{LinkRequest, PeerService, ReplyFuture, RequestKind, ServiceRejection},
-};
+use certs::identity::Identity;
 use lan_agent::{
     pool::{JoinError, LanPool, gossip_keys::GOSSIP_KEYS, segments::LAN_SEGMENT_STATE},
     servers::{
@@ -24,6 +21,7 @@ use lan_agent::{
 };
 use raft::{Raft, RaftMessageError};
 use topology::{NodeRole, gossip::PeerCredentials, msgpack};
+use transport::{LinkRequest, PeerService, ReplyFuture, RequestKind, ServiceRejection};
 use wan_federation::{Federation, protocol::OBSERVATIONS};
 
 use crate::{

@@ -8,11 +8,7 @@ use api::{
     rpc::{Answer, Operation, RpcError, RpcRequest, SendFuture, operation::RaftChange},
 };
 use bytes::Bytes;
-use certs::{
-    identity::Identity,
-    link::{LinkRequest, RequestKind, ServiceRejection},
-    progress,
-};
+use certs::identity::Identity;
 use lan_agent::{
     agent::REQUEST_TIMEOUT,
     pool::LanPool,
@@ -31,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use topology::{
     Datacenter, MemberProfile, MemberStatus, NodeRole, PoolMember, drain::DatacenterDrain,
 };
+use transport::{LinkRequest, RequestKind, ServiceRejection, progress};
 use wan_federation::{
     Envelope, Federation, FederationHandler, Heartbeat, WanPoolError,
     protocol::{REFUSED_KIND, REFUSED_LEADERLESS, REFUSED_OUTCOME_UNKNOWN, REFUSED_UNAVAILABLE},

@@ -7,14 +7,14 @@ use std::{net::IpAddr, time::Duration};
 use answers::diagnosis::{Diagnosis, TestedPath};
 use api::rpc::{Answer, RpcError, RpcRequest};
 use bytes::Bytes;
-use certs::{
-    error::{CallError, ConnectError},
-    link::{ExpectedPeer, LinkEndpoint, LinkRequest, LinkTarget, PathMeasurement, TcpResponse},
-    resolver::HostResolver,
-};
+use certs::{resolver::HostResolver, verify::ExpectedPeer};
 use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, timeout};
 use topology::{MemberProfile, MemberStatus, NodeRole, PoolMember};
+use transport::{
+    LinkEndpoint, LinkRequest, LinkTarget, PathMeasurement, TcpResponse,
+    error::{CallError, ConnectError},
+};
 use wan_federation::{
     health::LOSSY_PERCENT_MIN,
     pool::seeds::{SEEDS_MAX, with_port},

@@ -9,7 +9,7 @@ use api::{
         wire::DEADLINE_MAX,
     },
 };
-use certs::{https::HANDSHAKE_TIMEOUT, progress::EXTENSION_MAX};
+use certs::https::HANDSHAKE_TIMEOUT;
 use lan_agent::{
     agent::REQUEST_TIMEOUT,
     http::rules::{WAIT_DEFAULT, WAIT_MAX},
@@ -19,6 +19,7 @@ use server::{
     dispatch::request_rates::{RPC_BURST, RateLimitMode, RequestRates},
     query::blocking::JITTER_FRACTION,
 };
+use transport::progress::EXTENSION_MAX;
 
 use crate::config::{
     build::ConfigBuilder,

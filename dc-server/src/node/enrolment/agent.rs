@@ -12,9 +12,7 @@ use anyhow::Context;
 use api::acl::Secret;
 use bytes::Bytes;
 use certs::{
-    enroll::{ChannelBinding, EnrolmentClient, EnrolmentConfig, EnrolmentSource},
     identity::{Identity, IdentityDomains},
-    link::SocketFactory,
     store::{KeyStore, WallClock},
 };
 use host::files;
@@ -22,6 +20,10 @@ use lan_agent::{pool::LanPool, sockets::address::resolve, tokens::AgentTokens};
 use serde_json::Value;
 use topology::{NodeName, NodeRole, msgpack, text};
 use tracing::warn;
+use transport::{
+    enroll::{ChannelBinding, EnrolmentClient, EnrolmentConfig, EnrolmentSource},
+    sockets::SocketFactory,
+};
 
 use super::Credentials;
 use crate::{

@@ -11,10 +11,7 @@ use api::{
     wrapped_base64,
 };
 use bytes::Bytes;
-use certs::{
-    enroll::{EnrolmentClaim, EnrolmentDecision, EnrolmentPolicy, EnrolmentServer, IssuerConfig},
-    store::WallClock,
-};
+use certs::store::WallClock;
 use client::forward_proxy::ForwardProxies;
 use lan_agent::servers::rpc_client::ServerControl;
 use rand::{RngExt, rngs::SmallRng};
@@ -25,6 +22,9 @@ use server::{
 };
 use tokio::time::Instant;
 use topology::{MemberStatus, NodeName, NodeRole, msgpack};
+use transport::enroll::{
+    EnrolmentClaim, EnrolmentDecision, EnrolmentPolicy, EnrolmentServer, IssuerConfig,
+};
 use uuid::Builder;
 
 use super::Credentials;

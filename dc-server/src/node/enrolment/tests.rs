@@ -11,10 +11,8 @@ use certs::{
     ca::{Authority, CertificateSubject, KeyAlgorithm},
     error::EnrolmentError,
     identity::{Identity, IdentityDomains},
-    link::{
-        AcceptPolicy, LinkConfig, LinkEndpoint, LinkLimits, NetworkProfile, sockets::KernelSockets,
-    },
     store::{KeyStore, PemBundle, WallClock},
+    verify::AcceptPolicy,
 };
 use lan_agent::{
     servers::link_client::ClientLinkService,
@@ -25,6 +23,7 @@ use server::acl::login::test_issuer::TestKey;
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use topology::{Datacenter, NodeName, NodeRole};
+use transport::{LinkConfig, LinkEndpoint, LinkLimits, NetworkProfile, sockets::KernelSockets};
 
 use super::{
     agent::{AgentSource, client},

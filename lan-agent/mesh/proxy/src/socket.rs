@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use certs::{initial::server_name_in_records, resolver::HostResolver};
+use certs::resolver::HostResolver;
 use client::exchange::IoStream;
 use host::connection_slots::Confirmation;
 use socket2::{SockRef, TcpKeepalive};
@@ -25,6 +25,7 @@ use tokio::{
     time::sleep,
 };
 use tokio_util::either::Either;
+use transport::initial::server_name_in_records;
 
 use crate::access_log::{AccessRecord, RECEIVED, SENT};
 

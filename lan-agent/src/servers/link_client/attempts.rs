@@ -3,14 +3,14 @@
 use std::{net::SocketAddr, pin::pin, time::Duration};
 
 use api::rpc::{Answer, RpcError, RpcRequest, wire};
-use certs::{
-    error::{CallEffect, CallError},
-    link::{LinkRequest, RETRIES_RENEWED_AFTER},
-};
 use futures::future::select_all;
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
 use tracing::debug;
+use transport::{
+    LinkRequest, RETRIES_RENEWED_AFTER,
+    error::{CallEffect, CallError},
+};
 
 use super::{LinkRpcClientInner, RPC, target};
 use crate::servers::LocalServer;

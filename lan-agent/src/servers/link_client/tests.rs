@@ -8,14 +8,14 @@ use api::{
 };
 use certs::{
     ca::{Authority, CertificateSubject, KeyAlgorithm},
-    error::CallEffect,
     identity::{Identity, IdentityDomains},
-    link::{self, AcceptPolicy, LinkLimits, sockets::KernelSockets},
     store::{KeyStore, PemBundle, WallClock},
+    verify::AcceptPolicy,
 };
 use time::OffsetDateTime;
 use tokio::sync::Semaphore;
 use topology::{MemberStatus, NodeId, NodeName, NodeRole, PoolMember};
+use transport::{LinkLimits, error::CallEffect, sockets::KernelSockets};
 use uuid::Uuid;
 
 use super::{
@@ -41,12 +41,12 @@ fn endpoint(authority: &Authority, me: Identity, service: Arc<dyn PeerService>) 
     };
     let start = start + Duration::from_secs(60);
     let clock = WallClock::Simulated { start, at: Instant::now() };
-    let config = link::LinkConfig {
+    let config = transport::LinkConfig {
         addr: "127.0.0.1:0".parse().unwrap(),
         me,
         keys: KeyStore::from_memory(bundle, IdentityDomains::default(), clock).unwrap(),
         accept: AcceptPolicy::Datacenter(dc()),
-        profile: link::NetworkProfile::Lan,
+        profile: transport::NetworkProfile::Lan,
         seed: None,
         limits: LinkLimits::default(),
     };

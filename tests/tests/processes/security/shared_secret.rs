@@ -1,6 +1,6 @@
 //! A federation with a shared secret: a new secret, and the move to a CA.
 //!
-//! The tests of `certs::link` cover the time that connections need before an old secret is removed.
+//! The tests of `transport` cover the time that connections need before an old secret is removed.
 
 use std::{fs, time::Duration};
 

@@ -10,10 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use certs::link::{LinkEndpoint, LinkRequest, LinkTarget};
 use tokio::time::Instant;
 use topology::{MemberProfile, NodeName, gossip::GossipInput};
 use tracing::debug;
+use transport::{LinkEndpoint, LinkRequest, LinkTarget};
 
 use crate::{
     pool::{gateway_directory, inbox::Message},

@@ -6,9 +6,10 @@ use std::{
     time::Duration,
 };
 
-use certs::link::{self, ExpectedPeer, LinkEndpoint, LinkTarget, PathState};
+use certs::verify::ExpectedPeer;
 use tokio::time::Instant;
 use topology::{MemberProfile, PoolMember, gossip::GossipInput};
+use transport::{LinkEndpoint, LinkTarget, PathState};
 
 use crate::{
     monitor::{LinkState, PathReport, WantedPath, assignment::ServerKey},
@@ -111,14 +112,14 @@ fn target(addr: SocketAddr, path: &WantedPath) -> LinkTarget {
 }
 
 /// Returns whether a server has tried to connect since its last packet arrived.
-fn has_inbound_attempt(path: &link::PeerPath) -> bool {
+fn has_inbound_attempt(path: &transport::PeerPath) -> bool {
     path.inbound_attempt.is_some_and(|at| {
         at.elapsed() < INBOUND_ATTEMPT_TTL
             && path.last_heard.is_none_or(|last_heard| at > last_heard)
     })
 }
 
-fn report(path: &link::PeerPath, member: &MemberProfile) -> PathReport {
+fn report(path: &transport::PeerPath, member: &MemberProfile) -> PathReport {
     let other_peer = path.peer.as_ref().filter(|peer| !pool::expect(member).matches(peer));
     let link = match (&path.state, other_peer) {
         (PathState::Up { .. }, Some(peer)) => {

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use certs::initial::ID_LEN_MAX;
+use transport::initial::ID_LEN_MAX;
 
 use super::{
     super::{budget::TrafficSource, map::BackendIndex},

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
-use certs::initial::ClientHelloAssembler;
+use transport::initial::ClientHelloAssembler;
 
 use super::flow::ConnectionId;
 

@@ -1,5 +1,5 @@
 //! Simulates all servers of one datacenter and the servers that they monitor, without
-//! sockets or clocks. A model of the heartbeats (the real ones are in `certs::link`) determines the
+//! sockets or clocks. A model of the heartbeats (the real ones are in `transport`) determines the
 //! state of the connections. The model leaves out the rapid repetitions of a ping, so it loses a
 //! connection more easily than the real link.
 //!
@@ -24,7 +24,7 @@ pub(super) const TICK: Duration = Duration::from_millis(50);
 const ACTIVE_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Heartbeats of a monitored connection, as in `certs::link`.
+/// Heartbeats of a monitored connection, as in `transport`.
 const PING: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1900);

@@ -3,12 +3,12 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use certs::link::{RequestKind, ServiceRejection};
 use parking_lot::Mutex;
 use raft::Raft;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use topology::msgpack;
+use transport::{RequestKind, ServiceRejection};
 
 use super::cluster_search::ClusterSearch;
 use crate::cluster::bootstrap;

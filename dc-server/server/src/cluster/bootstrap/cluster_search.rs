@@ -12,10 +12,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
-use certs::{
-    error::CallError,
-    link::{ExpectedPeer, LinkEndpoint, LinkReply, LinkRequest, LinkTarget},
-};
+use certs::verify::ExpectedPeer;
 use futures::future::join_all;
 use lan_agent::{
     pool::LanPool,
@@ -25,6 +22,7 @@ use parking_lot::Mutex;
 use raft::Raft;
 use tokio::time::{Instant, sleep_until, timeout};
 use topology::{MemberProfile, NodeName, PoolMember, msgpack};
+use transport::{LinkEndpoint, LinkReply, LinkRequest, LinkTarget, error::CallError};
 use wan_federation::Federation;
 
 use super::{

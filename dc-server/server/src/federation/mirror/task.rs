@@ -39,7 +39,7 @@ use crate::context::Context;
 /// How long a response waits for changes: the maximum age of a mirror while nothing changes.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// Time for a response to begin, in addition to the wait. It may take longer to arrive ([`certs::progress`]).
+/// Time for a response to begin, in addition to the wait. It may take longer to arrive ([`transport::progress`]).
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum time between two requests. Changes during this time arrive together.

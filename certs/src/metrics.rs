@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use topology::{
+use primitives::{
     series,
     series::{Counter, Gauge},
 };

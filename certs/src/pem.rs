@@ -10,9 +10,9 @@ use std::{
 };
 
 use pem::{EncodeConfig, LineEnding, Pem, encode_config};
+use primitives::text;
 use rcgen::KeyPair;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
-use topology::text;
 
 use crate::error::CertError;
 

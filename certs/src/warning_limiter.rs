@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
+use primitives::overflow::count_overflow;
 use tokio::time::Instant;
-use topology::overflow::count_overflow;
 
 /// Interval after which the same warning about the same address is logged again.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);

@@ -38,7 +38,8 @@ use std::{
 };
 
 use host::files::{self, DATA_DIR_LOCK};
-use topology::{NodeId, NodeRole, text};
+use primitives::text;
+use topology::{NodeId, NodeRole};
 use tracing::warn;
 use uuid::Uuid;
 

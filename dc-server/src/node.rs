@@ -67,11 +67,12 @@ use lan_agent::{
     tokens::AgentTokens,
     watches::WatchRunner,
 };
+use primitives::duration;
 use state::command::support::CommandGroup;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use topology::{
-    MemberProfile, NodeId, NodeRole, duration,
+    MemberProfile, NodeId, NodeRole,
     gateway::GATEWAYS_TAG,
     site::{SITE_TAG, WITNESS_TAG},
 };

@@ -32,10 +32,11 @@ use api::{
     },
 };
 use arc_swap::ArcSwap;
+use primitives::{duration, hash::short_hash};
 use serde_json::Value;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use topology::{Datacenter, MemberProfile, duration, hash::short_hash};
+use topology::{Datacenter, MemberProfile};
 use transport::coarse_timer::CoarseTimer;
 use uuid::{Builder, Uuid};
 

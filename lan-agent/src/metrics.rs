@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
-use topology::series;
+use primitives::series;
 
 series! {
     pub struct AgentMetrics {

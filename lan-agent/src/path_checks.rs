@@ -24,13 +24,13 @@ use api::{
 use certs::{mesh::tls::Destination, resolver::HostResolver};
 use futures::future::join_all;
 use ipnet::IpNet;
+use primitives::duration;
 use serde::Serialize;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     time::{sleep, timeout},
 };
-use topology::duration;
 use tracing::warn;
 
 use crate::agent::Agent;

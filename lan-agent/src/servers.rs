@@ -109,7 +109,7 @@ impl ServerSelector {
         let mut ranked: Vec<RankedServer> = members.iter().filter_map(candidate).collect();
         // Live servers first, then by score.
         ranked.sort_by_key(|ranked| {
-            let score = topology::hash::rank(self.seed, ranked.server.name.as_str());
+            let score = primitives::hash::rank(self.seed, ranked.server.name.as_str());
             (!ranked.alive, score, ranked.server.name.clone())
         });
         // Another server may have taken over the address of a failed one.

@@ -10,12 +10,11 @@ use std::{
     time::Duration,
 };
 
+use primitives::duration;
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
 };
-
-use crate::duration;
 
 /// An error in a document.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

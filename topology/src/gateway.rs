@@ -8,10 +8,9 @@
 
 use std::net::{Ipv6Addr, SocketAddr};
 
-use crate::{
-    hash,
-    name::{Datacenter, NodeName},
-};
+use primitives::hash;
+
+use crate::name::{Datacenter, NodeName};
 
 /// Member tag with the gateways of a server, as comma-separated `host:port`.
 pub const GATEWAYS_TAG: &str = "gateways";

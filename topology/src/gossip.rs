@@ -247,7 +247,7 @@ pub struct GossipEngine {
     /// Whether a [`TimerCause::Broadcast`] timer is scheduled.
     broadcast_scheduled: bool,
     rng: SmallRng,
-    /// Ranks the servers for this node ([`crate::hash::rank`]), so that it always prefers the same
+    /// Ranks the servers for this node ([`primitives::hash::rank`]), so that it always prefers the same
     /// server, while different nodes prefer different ones.
     seed: u64,
     /// Incremented when a rejection makes this node replace its SWIM state, so that the timers of

@@ -3,12 +3,10 @@
 
 use std::{fmt, time::Duration};
 
+use primitives::duration;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    document::{DocumentError, DocumentSection},
-    duration,
-};
+use crate::document::{DocumentError, DocumentSection};
 
 /// Longest latency: more than a satellite link between any two places on Earth.
 pub const LATENCY_MAX: Duration = Duration::from_secs(5);

@@ -25,7 +25,7 @@ const SEGMENT_TAG: &str = "segment";
 /// Name of the default LAN segment in messages and tables, as in Consul.
 pub const DEFAULT_SEGMENT: &str = "<default>";
 
-crate::named_enum! {
+primitives::named_enum! {
     /// Role of a node in its datacenter.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
     #[derive(derive_more::Display)]
@@ -38,7 +38,7 @@ crate::named_enum! {
     }
 }
 
-crate::named_enum! {
+primitives::named_enum! {
     /// Status of a member as seen by another one.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
     #[derive(derive_more::Display)]

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use topology::{Datacenter, MemberStatus, PoolMember, series};
+use primitives::series;
+use topology::{Datacenter, MemberStatus, PoolMember};
 use transport::ServiceRejection;
 
 use crate::{

@@ -23,13 +23,13 @@ use std::{
 use bytes::Bytes;
 use certs::{identity::Identity, verify::ExpectedPeer};
 use futures::FutureExt;
+use primitives::overflow::count_overflow;
 use tokio::{task::JoinSet, time::Instant};
 use topology::{
     Datacenter, MemberProfile, MemberStatus, PoolMember, gateway,
     gossip::{
         Actions, DatacenterRemoval, Driver, GossipEngine, GossipEvent, GossipInput, PoolScope,
     },
-    overflow::count_overflow,
 };
 use tracing::{debug, warn};
 use transport::{GatewayRoutes, LinkEndpoint, LinkRequest, LinkTarget, error::CallError};

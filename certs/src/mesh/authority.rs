@@ -248,7 +248,7 @@ fn authority_params(
 
 /// Appends a hash of the key: verifiers find the issuer of a certificate by its name.
 fn unique_name(prefix: &str, public_der: &[u8]) -> String {
-    let suffix = format!(" {:08x}", topology::hash::short_hash(public_der));
+    let suffix = format!(" {:08x}", primitives::hash::short_hash(public_der));
     prefix.chars().take(COMMON_NAME_LEN_MAX - suffix.len()).chain(suffix.chars()).collect()
 }
 

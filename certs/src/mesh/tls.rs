@@ -281,7 +281,10 @@ impl MeshTls {
 /// Returns the name in ALPN by which Envoy keeps the connections of a source apart from others. It proves
 /// nothing, and is never selected. All versions must compute the same hash (FNV-1a).
 pub fn source_hint(service: &str) -> String {
-    format!("causeway-source/{:08x}", topology::hash::short_hash(service.to_lowercase().as_bytes()))
+    format!(
+        "causeway-source/{:08x}",
+        primitives::hash::short_hash(service.to_lowercase().as_bytes())
+    )
 }
 
 /// Tells whether a server name is valid in DNS. The built-in proxy rejects a handshake with another one.

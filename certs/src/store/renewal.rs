@@ -5,10 +5,10 @@
 use std::{sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
+use primitives::series::Gauge;
 use rustls::crypto::CryptoProvider;
 use time::OffsetDateTime;
 use tokio::time::Instant;
-use topology::series::Gauge;
 use tracing::warn;
 
 use super::{

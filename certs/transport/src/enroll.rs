@@ -26,8 +26,8 @@ mod server;
 
 use bytes::Bytes;
 use certs::ca::SigningRequest;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use topology::msgpack;
 
 pub use self::{
     client::{EnrolledKeys, EnrolmentClient, EnrolmentConfig, EnrolmentSource},

@@ -6,8 +6,8 @@ use std::io::Write;
 
 use anyhow::{anyhow, bail, ensure};
 use client::go_error_text;
+use primitives::text;
 use serde_json::Value;
-use topology::text;
 
 use super::{
     CliCommand, FILTER, Invocation, JSON_INDENT, config_text,

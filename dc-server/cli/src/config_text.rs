@@ -13,8 +13,8 @@ use std::{
 };
 
 use api::hcl;
+use primitives::text;
 use serde_json::{Map, Value};
-use topology::text;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigTextError {

@@ -85,7 +85,7 @@ fn external_authority(call: &mut Invocation<'_>) -> anyhow::Result<Map<String, V
 }
 
 fn read_file(call: &mut Invocation<'_>, path: &str) -> anyhow::Result<String> {
-    call.read_data(&format!("@{path}")).map(topology::text::decode)
+    call.read_data(&format!("@{path}")).map(primitives::text::decode)
 }
 
 pub(super) const ROTATE: CliCommand = CliCommand {

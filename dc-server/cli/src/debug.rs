@@ -20,9 +20,9 @@ mod capture;
 use std::{io::Write, time::Duration};
 
 use anyhow::{Context, anyhow, ensure};
+use primitives::duration;
 use serde_json::{Value, json};
 use time::{OffsetDateTime, macros::format_description};
-use topology::duration;
 
 use self::{archive::CaptureDir, capture::Capture};
 use super::{CliCommand, Invocation, flags::ParsedArgs};

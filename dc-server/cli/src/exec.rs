@@ -19,8 +19,8 @@ use api::{
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
+use primitives::duration;
 use tokio::time::Instant;
-use topology::duration;
 use uuid::Uuid;
 
 use self::{job::Job, results::JobResults};

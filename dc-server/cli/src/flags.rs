@@ -10,7 +10,7 @@
 use std::str::FromStr;
 
 use anyhow::Context;
-use topology::boolean;
+use primitives::boolean;
 
 /// Columns at which help texts are wrapped.
 const HELP_WIDTH: usize = 78;

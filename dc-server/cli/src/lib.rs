@@ -66,10 +66,10 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use host::log::escape::escape;
+use primitives::text;
 use serde::Serialize;
 use serde_json::{Map, Serializer, Value, ser::PrettyFormatter};
 use tokio::runtime::Builder;
-use topology::text;
 
 use self::{
     flags::{ArgumentCount, Flag, FlagError, ParsedArgs},

@@ -18,8 +18,8 @@ mod watchdog;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use primitives::duration::{self, DurationError};
 use tokio::runtime;
-use topology::duration::{self, DurationError};
 
 use self::{child::ProgramSpec, keys::LockKeys};
 use super::{ArgumentCount, CliCommand, Invocation, flags::ParsedArgs};

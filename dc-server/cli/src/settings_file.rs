@@ -3,8 +3,8 @@
 use std::fs;
 
 use anyhow::Context;
+use primitives::text;
 use serde::de::DeserializeOwned;
-use topology::text;
 
 use crate::config_text;
 

@@ -9,8 +9,8 @@ use anyhow::{Context, anyhow, ensure};
 use api::watch::{WatchProgress, WatchTarget, definition::read_view};
 use host::programs;
 use hyper::StatusCode;
+use primitives::boolean;
 use serde_json::{Map, Value};
-use topology::boolean;
 
 use super::{
     ArgumentCount, CliCommand, FILTER, Invocation, JSON_INDENT, flags::ParsedArgs,

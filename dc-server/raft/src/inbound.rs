@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft::{Snapshot, raft::VoteRequest};
+use primitives::msgpack;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
-use topology::msgpack;
 
 use super::{
     OpenRaft,

@@ -56,6 +56,7 @@ use openraft::{
     errors::{ClientWriteError, Fatal, ForwardToLeader, LinearizableReadError},
 };
 use parking_lot::Mutex;
+use primitives::backoff::{Backoff, RetryDelays};
 use state::{
     ApplyResult, LogCommand, ReplicatedState,
     command::{COMMAND_LEN_MAX, support::CommandGroup},
@@ -63,10 +64,7 @@ use state::{
 };
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use topology::{
-    NodeName,
-    backoff::{Backoff, RetryDelays},
-};
+use topology::NodeName;
 
 use self::{
     disk::{Disk, DiskError},

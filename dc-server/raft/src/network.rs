@@ -29,10 +29,10 @@ use openraft::{
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
+use primitives::msgpack;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use state::command::support::CommandGroup;
 use tokio::time::{Duration, Instant};
-use topology::msgpack;
 use tracing::warn;
 
 use self::{

@@ -31,8 +31,9 @@ use std::{
 
 use futures::TryStreamExt;
 use openraft::{EntryPayload, RaftLogReader, entry::RaftEntry};
+use primitives::text;
 use state::{ApplyError, ChangeSet, ReplicatedState};
-use topology::{MemberProfile, text};
+use topology::MemberProfile;
 
 use self::peers_file::Peer;
 use super::{

@@ -12,8 +12,8 @@ use std::{cell::Cell, future::Future, time::Duration};
 
 use openraft_rt::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::{TokioInstant, TokioMpsc, TokioMutex, TokioOneshot, TokioRuntime};
+use primitives::hash;
 use rand::{SeedableRng, rngs::SmallRng};
-use topology::hash;
 
 use self::watch::OrderedWatch;
 

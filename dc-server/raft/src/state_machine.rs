@@ -14,10 +14,10 @@ use openraft::{
     entry::RaftEntry,
     storage::{ApplyResponder, EntryResponder, RaftStateMachine},
 };
+use primitives::backoff::Backoff;
 use state::{ApplyError, ApplyResult, ChangeSet, ReplicatedState, view::StateView};
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use topology::backoff::Backoff;
 
 use super::{
     compaction::{LogMeter, ReplacedEntries},

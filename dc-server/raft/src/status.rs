@@ -28,7 +28,7 @@ pub struct RaftLeader {
     pub addr: SocketAddr,
 }
 
-topology::named_enum! {
+primitives::named_enum! {
     /// The role of a server in Raft. The texts are those that Consul's `info` shows, except for
     /// `Learner`, which Consul does not have.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -18,9 +18,9 @@ use std::{io, sync::Arc, time::Duration};
 use api::ordered_watch::OrderedSender;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use primitives::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
-use topology::backoff::Backoff;
 
 use super::{
     StartError,

@@ -19,9 +19,9 @@ use api::{
     },
     rpc::Operation,
 };
+use primitives::msgpack;
 use server::query::QueryEngine;
 use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, view::StateView};
-use topology::msgpack;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

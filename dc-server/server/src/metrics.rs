@@ -8,15 +8,16 @@ use std::{
 };
 
 use lan_agent::servers::server_status::{Reachability, ServerStatus};
+use primitives::{
+    series,
+    series::{Counter, Gauge},
+};
 use raft::{Raft, RaftRole};
 use tokio::{
     sync::watch,
     time::{Interval, MissedTickBehavior, interval},
 };
-use topology::{
-    MemberProfile, series,
-    series::{Counter, Gauge},
-};
+use topology::MemberProfile;
 use tracing::debug;
 
 /// Sampling interval for values without change notifications.

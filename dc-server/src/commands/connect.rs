@@ -27,10 +27,10 @@ use cli::{
 use discovery::instance::HostPort;
 use host::{metrics::MetricsRegistry, process_limits};
 use lan_agent::sockets::address;
+use primitives::duration;
 use proxy::{Limits, ProxyConfig, Role};
 use tokio::runtime::Builder;
 use tokio_util::sync::CancellationToken;
-use topology::duration;
 use tracing::info;
 use uuid::Uuid;
 

@@ -19,9 +19,9 @@ use std::{
 
 use anyhow::{Context, ensure};
 use cli::{CliCommand, Invocation};
+use primitives::duration;
 use tokio::{io::AsyncWriteExt, net::UnixListener, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
-use topology::duration;
 use tracing::warn;
 
 /// Path of the socket. Set by the image.

@@ -7,10 +7,8 @@ use cli::flags::{Flag, ParsedArgs};
 use drills::processes::{
     Keep, LaunchConfig, LocalFederation, RelayScope, Security, progress::ProgressReporter,
 };
-use topology::{
-    plan::{self, ProxyProgram, TopologyPlan},
-    text,
-};
+use primitives::text;
+use topology::plan::{self, ProxyProgram, TopologyPlan};
 
 pub(super) const PROXY: Flag = Flag::value(
     "proxy",

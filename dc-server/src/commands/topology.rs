@@ -14,6 +14,7 @@ use cli::{
 use drills::{
     compose::{self, project, subnet},
     http_client::HttpClient,
+    map,
     processes::{
         Keep, LocalFederation, RelayScope,
         layout::{DNS_PORT, FederationLayout, GatewayLayout, WAN_PORT},
@@ -23,7 +24,7 @@ use drills::{
     },
 };
 use host::log::output::{NonBlockingOutput, OutputTarget};
-use topology::{map, plan::TopologyPlan};
+use topology::plan::TopologyPlan;
 
 use crate::commands::plan_runner;
 

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use cli::config_text::ParsedSource;
+use primitives::duration;
 use serde_json::{Map, Value};
-use topology::duration;
 
 use super::{
     error::ConfigError,

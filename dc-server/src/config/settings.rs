@@ -5,8 +5,8 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
 
+use primitives::duration;
 use serde_json::{Value, json};
-use topology::duration;
 
 use super::{
     error::ConfigError,

@@ -17,9 +17,10 @@ use lan_agent::{
     pool::{LanPool, LanPoolError},
     sockets::address::{AddressList, resolve, split},
 };
+use primitives::{backoff::Backoff, hash::hash};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::time::{Instant, sleep};
-use topology::{NodeRole, PoolMember, backoff::Backoff, hash::hash};
+use topology::{NodeRole, PoolMember};
 use tracing::{debug, info, warn};
 use wan_federation::{Federation, pool::seeds};
 

@@ -16,8 +16,8 @@ use lan_agent::telemetry::{
     sink::{MetricsSink, SinkTransport},
     traces::{self, ExportConfig},
 };
+use primitives::text;
 use tokio_util::task::AbortOnDropHandle;
-use topology::text;
 
 use crate::config::agent::{AgentConfig, telemetry::OtlpOptions};
 

@@ -14,8 +14,8 @@ use api::{
     rpc::{RequestId, TxnOp, acl::Confidential, import::Author},
 };
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use topology::msgpack;
 
 pub use table::WriteOp;
 

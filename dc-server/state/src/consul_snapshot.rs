@@ -31,9 +31,9 @@ use std::io::{self, Read};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::Deserialize;
 use serde_json::Value;
-use topology::msgpack;
 
 pub use archive::ArchiveMeta;
 pub use config_entries::without_defaults;

@@ -2,8 +2,8 @@
 //!
 //! The same facts are in tables next to the map, for screen readers and narrow screens.
 
+use drills::map::layout::{CARD_HALF, SvgPoint, card_centres, line_between_cards};
 use maud::{Markup, html};
-use topology::map::layout::{CARD_HALF, SvgPoint, card_centres, line_between_cards};
 
 const LINE_HEIGHT: f64 = 18.0;
 const LABEL_HEIGHT: f64 = 15.0;

@@ -81,7 +81,7 @@ pub struct CallerReport {
     pub answers: Answers,
 }
 
-topology::named_enum! {
+primitives::named_enum! {
     /// The effect on lookups, from best to worst.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
     #[serde(rename_all = "lowercase")]

@@ -48,7 +48,7 @@ pub struct ReadinessReport<Rule = String> {
     pub data_age_ms: u64,
 }
 
-topology::named_enum! {
+primitives::named_enum! {
     /// Whether a datacenter can be lost, from worst to best.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
     #[serde(rename_all = "lowercase", from = "String")]

@@ -55,7 +55,7 @@ pub const MESH_GATEWAY: &str = "mesh-gateway";
 /// The kind of services that accept mesh connections for services outside of the mesh.
 pub(crate) const TERMINATING_GATEWAY: &str = "terminating-gateway";
 
-topology::named_enum! {
+primitives::named_enum! {
     /// From best to worst.
     #[derive(
         Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,

@@ -22,7 +22,7 @@ pub const FAILOVER_INDEX_MIN: u64 = 1 << 40;
 /// of more than 14 digits with an exponent.
 pub const FAILOVER_INDEX_MAX: u64 = 99_999_999_999_999;
 
-topology::named_enum! {
+primitives::named_enum! {
     /// When lookups return to a target that has enough healthy instances again.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
     #[serde(rename_all = "lowercase")]
@@ -35,7 +35,7 @@ topology::named_enum! {
     }
 }
 
-topology::named_enum! {
+primitives::named_enum! {
     /// What happens if a datacenter answers clearly more requests with errors than the others.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
     #[serde(rename_all = "lowercase")]

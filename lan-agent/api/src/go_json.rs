@@ -36,7 +36,7 @@ pub fn to_string(value: &(impl Serialize + ?Sized)) -> String {
 
 /// Writes a duration as text, such as `1m30s`.
 pub fn duration<S: Serializer>(time: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&topology::duration::format(*time))
+    serializer.serialize_str(&primitives::duration::format(*time))
 }
 
 /// For fields that are durations in Go's text form: `#[serde(with = "duration_text")]`.
@@ -48,7 +48,7 @@ pub(crate) mod duration_text {
     pub(crate) use super::duration as serialize;
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
-        topology::duration::parse(&String::deserialize(from)?).map_err(D::Error::custom)
+        primitives::duration::parse(&String::deserialize(from)?).map_err(D::Error::custom)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Counts requests that were rejected because they exceeded a limit.
 
-use topology::series;
+use primitives::series;
 
 series! {
     struct LimitMetrics {

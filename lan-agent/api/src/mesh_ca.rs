@@ -6,9 +6,10 @@
 
 use std::time::Duration;
 
+use primitives::duration;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use topology::{Datacenter, duration};
+use topology::Datacenter;
 use uuid::Uuid;
 
 use crate::{

@@ -13,8 +13,9 @@ mod template;
 
 use std::{sync::Arc, time::Duration};
 
+use primitives::duration;
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, duration};
+use topology::Datacenter;
 
 pub use template::TemplateError;
 

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-topology::named_enum! {
+primitives::named_enum! {
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     #[serde(rename_all = "lowercase")]
     pub enum Protocol {

@@ -30,9 +30,10 @@ pub mod wire;
 use std::{borrow::Cow, ops::Not, time::Duration};
 
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
-use topology::{Datacenter, msgpack};
+use topology::Datacenter;
 use uuid::Uuid;
 
 pub use crate::error::RpcError;

@@ -1,6 +1,6 @@
 //! The names of the tokens that an agent uses itself, as in `/v1/agent/token/NAME`.
 
-topology::named_enum! {
+primitives::named_enum! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum TokenName {
         /// For requests without a token, and for what has no token of its own.

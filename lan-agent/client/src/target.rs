@@ -17,11 +17,11 @@ use certs::{
 };
 use futures::future::BoxFuture;
 use hyper::{Request, Response};
+use primitives::boolean;
 use tokio::{
     net::{TcpStream, UnixStream},
     time::Instant,
 };
-use topology::boolean;
 
 use crate::{
     exchange::{HttpConnection, RequestBody, with_causes},

@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::{Context, bail};
 use hyper::{HeaderMap, header::HeaderValue};
-use topology::text;
+use primitives::text;
 
 pub(crate) const HEADER: &str = "x-consul-token";
 

@@ -21,13 +21,14 @@ use lan_agent::{
         link_client::{ClientLinkService, LinkRpcClient},
     },
 };
+use primitives::hash::mix;
 use serde_json::{Value, json};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
-use topology::{MemberProfile, gossip::GossipConfig, hash::mix};
+use topology::{MemberProfile, gossip::GossipConfig};
 use transport::LinkEndpoint;
 
 use crate::{

@@ -23,8 +23,9 @@ use std::{
 };
 
 use certs::{identity::Identity, local, store::WallClock};
+use primitives::hash::mix;
 use tokio::sync::mpsc;
-use topology::{Datacenter, MemberProfile, NodeId, NodeName, NodeRole, hash::mix};
+use topology::{Datacenter, MemberProfile, NodeId, NodeName, NodeRole};
 use uuid::Uuid;
 
 use self::{agent::AgentStart, shared_socket::SharedSocket};

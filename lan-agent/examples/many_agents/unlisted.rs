@@ -11,9 +11,10 @@ use api::rpc::SendFuture;
 use bytes::Bytes;
 use lan_agent::{pool::StatePuller, servers::link_client::LinkStatePuller};
 use parking_lot::Mutex;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::Instant};
-use topology::{MemberProfile, gossip::GossipConfig, msgpack};
+use topology::{MemberProfile, gossip::GossipConfig};
 use transport::{LinkEndpoint, PathState};
 
 use crate::agent::AgentStart;

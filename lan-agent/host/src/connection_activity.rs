@@ -22,8 +22,8 @@ use hyper::{
     Response,
     body::{Body, Frame, SizeHint},
 };
+use primitives::duration;
 use tokio::time::{Instant, sleep};
-use topology::duration;
 
 /// Bytes of a response that the client must read within the timeout.
 const CHUNK_LEN: usize = 64 * 1024;

@@ -11,8 +11,8 @@ use std::{
     path::Path,
 };
 
+use primitives::text;
 use serde::{Serialize, de::DeserializeOwned};
-use topology::text;
 
 /// The file in a data directory that an agent keeps locked while it uses the directory.
 pub const DATA_DIR_LOCK: &str = "lock";

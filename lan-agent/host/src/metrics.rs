@@ -4,7 +4,7 @@
 //! [`MetricsRegistry`] is a recorder for the `metrics` crate, based on atomics. `main` installs it.
 //! Processes without it, such as simulations, record nothing.
 //!
-//! A series exists until its owner removes it ([`topology::series::Series::remove`]). Each metric has
+//! A series exists until its owner removes it ([`primitives::series::Series::remove`]). Each metric has
 //! its own limit of series, so a metric with too many cannot hide another one.
 
 pub mod prefix_filter;
@@ -20,8 +20,8 @@ use std::{
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit};
 use parking_lot::Mutex;
-pub use topology::overflow::count_overflow;
-use topology::series::REMOVAL_TARGET;
+pub use primitives::overflow::count_overflow;
+use primitives::series::REMOVAL_TARGET;
 
 use histogram::HistogramSeries;
 
@@ -165,7 +165,7 @@ impl Recorder for MetricsRegistry {
 
 #[cfg(test)]
 mod tests {
-    use topology::series::Series;
+    use primitives::series::Series;
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! The queue between the logging of a process, which notices that a span has ended, and the exporter of traces.
 
+use primitives::series::Counter;
 use serde_json::Value;
 use tokio::sync::mpsc;
-use topology::series::Counter;
 
 /// A part of a request that has ended.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -37,7 +37,7 @@ impl SpanQueue {
     /// Tells whether a trace is exported. All agents with the same ratio choose the same traces.
     pub fn is_sampled(&self, trace: u128) -> bool {
         // IDs may contain counters, so they are mixed first.
-        let hash = topology::hash::mix((trace >> 64) as u64 ^ trace as u64);
+        let hash = primitives::hash::mix((trace >> 64) as u64 ^ trace as u64);
         (hash as f64) < self.sample_ratio * u64::MAX as f64 || self.sample_ratio >= 1.0
     }
 

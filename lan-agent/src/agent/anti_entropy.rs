@@ -25,9 +25,9 @@ use api::{
     rpc::{Answer, Operation, RpcError},
 };
 use futures::{StreamExt, stream};
+use primitives::backoff::{Backoff, RetryDelays};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::time::{Instant, sleep_until};
-use topology::backoff::{Backoff, RetryDelays};
 use tracing::{debug, info, warn};
 
 use crate::{

@@ -15,9 +15,9 @@ use std::{
 
 use api::rpc::Answer;
 use arc_swap::ArcSwapOption;
+use primitives::duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use topology::duration;
 
 use super::{CacheKey, file::SavedEntry, prune::KnownFailures, rules::RefreshState};
 

@@ -18,8 +18,8 @@ use api::rpc::{Answer, AnswerMeta, AnswerOutcome, Consistency};
 use bytes::Bytes;
 use host::files;
 use parking_lot::Mutex;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize};
-use topology::msgpack;
 use tracing::{debug, info, warn};
 
 use super::{BYTES_MAX, Cache, CacheKey, entry::CacheEntry, restored};

@@ -17,8 +17,9 @@ use api::{
 };
 use bytes::Bytes;
 use imbl::OrdMap;
+use primitives::msgpack;
 use serde_json::{Value, value::RawValue};
-use topology::{MemberStatus, PoolMember, msgpack};
+use topology::{MemberStatus, PoolMember};
 
 use super::CachedRead;
 use crate::local::state::NodeState;

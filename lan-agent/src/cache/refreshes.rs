@@ -11,8 +11,8 @@ use std::{
 
 use host::metrics::count_overflow;
 use parking_lot::Mutex;
+use primitives::duration;
 use tokio_util::sync::CancellationToken;
-use topology::duration;
 
 use super::{CachedRead, EVICTED_PART, entry::CacheEntry};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use primitives::backoff::Backoff;
 use rand::{Rng, RngExt};
-use topology::backoff::Backoff;
 
 /// Delays between failed attempts to refresh an answer. The maximum is the same as in Consul.
 pub const REFRESH_BACKOFF: Backoff =

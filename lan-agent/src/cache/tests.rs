@@ -95,7 +95,7 @@ fn unused_lookup_without_result_is_no_longer_refreshed() {
     let cache = Cache::new(1 << 20, None);
     let empty = cache.refresh(1, 1, 0);
     let useful = cache.refresh(2, 100, 0);
-    let unused_max_ms = topology::duration::millis(EMPTY_UNUSED_MAX);
+    let unused_max_ms = primitives::duration::millis(EMPTY_UNUSED_MAX);
     cache.expire(unused_max_ms);
     assert!(!empty.is_cancelled());
     cache.expire(unused_max_ms + 1);

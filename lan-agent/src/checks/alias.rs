@@ -12,9 +12,9 @@ use api::{
     catalog::{CatalogLookup, CheckStatus, HealthCheck, LookupSubject, NodeServices, Text},
     rpc::{Answer, Blocking, RpcError, SendFuture},
 };
+use primitives::backoff::Backoff;
 use rand::{SeedableRng, rngs::SmallRng};
 use tokio::{sync::mpsc, time::sleep};
-use topology::backoff::Backoff;
 
 use super::{CheckResult, driver::AliasResult};
 use crate::local::LocalServices;

@@ -25,8 +25,8 @@ use hyper::{
     ext::ReasonPhrase,
     header::{self, HeaderName, HeaderValue},
 };
+use primitives::duration;
 use tokio::time::{Instant, timeout_at};
-use topology::duration;
 
 use self::url::{Scheme, Url, without_password};
 use super::{CheckResult, output::OutputTail, prober::ProbeContext, tls::AlpnOffer};

@@ -4,7 +4,7 @@
 use std::{process::ExitStatus, time::Duration};
 
 use api::{catalog::Text, definition::OUTPUT_LEN_MAX};
-use topology::duration;
+use primitives::duration;
 
 use super::{
     CheckResult,

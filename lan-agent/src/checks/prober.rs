@@ -11,11 +11,11 @@ use client::{
     exchange::IoStream,
     forward_proxy::{Destination, ForwardProxies, RoutedStream, Traffic},
 };
+use primitives::duration;
 use tokio::{
     net::TcpStream,
     time::{Instant, timeout},
 };
-use topology::duration;
 
 use super::{
     CheckResult,

@@ -23,6 +23,7 @@ use std::{
 
 use api::catalog::Text;
 use host::{process_limits, programs};
+use primitives::duration;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::{
     io::AsyncReadExt,
@@ -32,7 +33,6 @@ use tokio::{
     sync::oneshot::{self, error::TryRecvError},
     time::{Instant, timeout, timeout_at},
 };
-use topology::duration;
 use tracing::warn;
 
 use super::output::OutputTail;

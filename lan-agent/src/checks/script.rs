@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use api::catalog::CheckStatus;
-use topology::duration;
+use primitives::duration;
 
 use super::{
     CheckResult,

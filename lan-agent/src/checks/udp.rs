@@ -5,8 +5,8 @@ use std::{io, net::SocketAddr, time::Duration};
 
 use certs::resolver::HostResolver;
 use futures::{FutureExt, TryFutureExt, future::select_ok};
+use primitives::duration;
 use tokio::time::timeout;
-use topology::duration;
 
 use super::{
     CheckResult,

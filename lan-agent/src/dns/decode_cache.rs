@@ -100,7 +100,7 @@ mod tests {
     fn body(ports: &[u16]) -> Bytes {
         let one = |port: &u16| row(node("n1", "10.0.0.1"), service("", *port), &[]);
         let rows: Vec<_> = ports.iter().map(one).collect();
-        topology::msgpack::encode(&rows).unwrap().into()
+        primitives::msgpack::encode(&rows).unwrap().into()
     }
 
     #[test]
@@ -130,7 +130,7 @@ mod tests {
         let large_service =
             CatalogService { tags: vec!["x".repeat(BYTES_MAX / 20).into()], ..service("", 1) };
         let rows = [row(node("n1", "10.0.0.1"), large_service, &[])];
-        let large = Bytes::from(topology::msgpack::encode(&rows).unwrap());
+        let large = Bytes::from(primitives::msgpack::encode(&rows).unwrap());
         for number in 0..40 {
             cache.read(None, &lookup(&number.to_string()), Answer::plain(large.clone())).unwrap();
         }

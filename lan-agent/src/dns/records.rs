@@ -17,8 +17,9 @@ use api::{
     rpc::RpcError,
 };
 use hickory_proto::rr::{Name, RecordType, rdata::TXT};
+use primitives::msgpack;
 use serde::Deserialize;
-use topology::{Datacenter, msgpack};
+use topology::Datacenter;
 
 /// Longest string in a TXT record; a longer value becomes several (RFC 1035, section 3.3).
 const TEXT_LEN_MAX: usize = 255;

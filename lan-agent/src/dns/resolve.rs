@@ -309,7 +309,7 @@ fn client_address(cx: &RequestContext<'_>) -> Text {
 /// in all datacenters.
 fn virtual_address(service: &str) -> IpAddr {
     const FIRST: u32 = 0xf000_0001;
-    let hash = topology::hash::short_hash(service.to_lowercase().as_bytes());
+    let hash = primitives::hash::short_hash(service.to_lowercase().as_bytes());
     std::net::Ipv4Addr::from_bits(FIRST + hash % (u32::MAX - FIRST)).into()
 }
 

@@ -7,11 +7,9 @@ use std::{collections::BTreeMap, net::SocketAddr, str::FromStr, time::Duration};
 
 use api::go_json;
 use hickory_proto::rr::Name;
+use primitives::duration;
 use serde::{Serialize, Serializer};
-use topology::{
-    duration,
-    letter_case::{has_prefix, is_same_name},
-};
+use topology::letter_case::{has_prefix, is_same_name};
 
 use crate::cache::rules::CacheControl;
 

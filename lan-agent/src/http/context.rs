@@ -22,11 +22,9 @@ use axum::{
 use bytes::Bytes;
 use futures::{TryFutureExt, future::Either};
 use parking_lot::Mutex;
+use primitives::duration::{self, DurationError};
 use tokio::{sync::Semaphore, time::Instant};
-use topology::{
-    Datacenter,
-    duration::{self, DurationError},
-};
+use topology::Datacenter;
 use uuid::Uuid;
 
 use super::{

@@ -174,7 +174,7 @@ async fn change_drain(cx: &RequestContext, change: DrainChange) -> ApiResult {
 
 fn duration(query: &QueryParams, name: &str) -> Result<Option<Duration>, RequestError> {
     let text = query.get(name).filter(|text| !text.is_empty());
-    let parsed = text.map(topology::duration::parse).transpose();
+    let parsed = text.map(primitives::duration::parse).transpose();
     parsed.map_err(|error| RequestError::bad_request(format!("Invalid {name}: {error}")))
 }
 

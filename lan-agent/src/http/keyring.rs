@@ -16,9 +16,10 @@ use api::{
     },
 };
 use futures::future::join_all;
+use primitives::boolean;
 use serde::Deserialize;
 use serde_json::Value;
-use topology::{Datacenter, boolean};
+use topology::Datacenter;
 
 use super::{
     context::RequestContext,

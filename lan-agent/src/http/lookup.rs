@@ -11,7 +11,8 @@ use api::{
     rpc::{Operation, RpcError},
 };
 use axum::http::{HeaderName, HeaderValue, header::AGE};
-use topology::{Datacenter, boolean};
+use primitives::boolean;
+use topology::Datacenter;
 
 use super::{
     context::RequestContext,

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use percent_encoding::percent_decode_str;
-use topology::boolean;
+use primitives::boolean;
 
 use super::error::RequestError;
 

@@ -12,8 +12,9 @@ use axum::{
 };
 use bytes::Bytes;
 use futures::StreamExt;
+use primitives::duration;
 use tokio::sync::Semaphore;
-use topology::{Datacenter, duration};
+use topology::Datacenter;
 
 use super::{
     access::RequiredAccess,

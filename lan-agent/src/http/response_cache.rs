@@ -31,8 +31,8 @@ use futures::future::{BoxFuture, Either, ready};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use parking_lot::Mutex;
+use primitives::duration;
 use tokio::time::Instant;
-use topology::duration;
 use tracing::debug;
 
 use super::{

@@ -8,7 +8,8 @@ use api::{
     catalog::{AnswerFormat, CatalogLookup, InstanceWithChecks, LookupSubject, Trust},
 };
 use axum::http::StatusCode;
-use topology::{Datacenter, msgpack};
+use primitives::msgpack;
+use topology::Datacenter;
 
 use super::{
     context::RequestContext,

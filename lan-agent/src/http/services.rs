@@ -8,9 +8,9 @@ use api::{
     rpc::{RpcError, operation::VALUE_LEN_MAX},
 };
 use axum::http::{HeaderName, HeaderValue, StatusCode, header::ACCEPT};
+use primitives::boolean;
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
-use topology::boolean;
 
 use super::{
     access::ListFilter,

@@ -10,9 +10,9 @@ use api::{
         session::{SessionBehavior, SessionDefinition, SessionSelect},
     },
 };
+use primitives::duration::{self, DurationError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use topology::duration::{self, DurationError};
 
 use super::{
     context::RequestContext,

@@ -23,9 +23,9 @@ use bytes::{Bytes, BytesMut};
 use certs::store::WallClock;
 use futures::stream;
 use http_body_util::BodyExt;
+use primitives::series;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
-use topology::series;
 use tracing::warn;
 use uuid::Uuid;
 

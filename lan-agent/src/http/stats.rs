@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use api::{catalog::CheckStatus, versions::CONSUL_VERSION};
+use primitives::duration;
 use serde_json::{Value, json};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::runtime::Handle;
-use topology::{MemberStatus, NodeRole, PoolMember, duration};
+use topology::{MemberStatus, NodeRole, PoolMember};
 
 use crate::{agent::Agent, local::SyncStatus, metrics::CacheStats};
 

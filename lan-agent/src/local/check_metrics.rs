@@ -7,8 +7,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use api::catalog::Text;
 use imbl::{OrdMap, ordmap::DiffItem};
+use primitives::series;
 use tokio::time::{MissedTickBehavior, interval};
-use topology::series;
 
 use super::LocalServices;
 

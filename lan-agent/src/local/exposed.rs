@@ -14,8 +14,8 @@ use api::{
     definition::{CheckDefinition, Probe},
 };
 use axum::http::Uri;
+use primitives::hash::short_hash;
 use serde_json::{Value, json};
-use topology::hash::short_hash;
 use tracing::warn;
 
 use super::state::NodeState;

@@ -9,8 +9,8 @@ use std::{
 };
 
 use api::{acl::Secret, catalog::Text};
+use primitives::backoff::Backoff;
 use tokio::time::Instant;
-use topology::backoff::Backoff;
 
 use super::sync::CatalogChange;
 

@@ -128,7 +128,7 @@ fn results(state: &NodeState) -> BTreeMap<Text, (u64, SavedResult)> {
 
 fn probe_hash(probe: &Probe) -> u64 {
     let json = serde_json::to_vec(probe).expect("all maps of a probe have text keys");
-    topology::hash::hash(json)
+    primitives::hash::hash(json)
 }
 
 /// Empty on systems without one.

@@ -8,13 +8,11 @@ use std::{future::pending, net::SocketAddr, time::Duration};
 use api::rpc::event::{EventError, UserEvent};
 use bytes::Bytes;
 use host::metrics::count_overflow;
+use primitives::msgpack;
 use tokio::{sync::broadcast, time::Instant};
-use topology::{
-    gossip::{
-        GossipEngine,
-        events::{EventGossip, PoolEvent},
-    },
-    msgpack,
+use topology::gossip::{
+    GossipEngine,
+    events::{EventGossip, PoolEvent},
 };
 use tracing::{debug, warn};
 

@@ -29,13 +29,12 @@ use futures::future::join_all;
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 use transport::{LinkEndpoint, LinkRequest, LinkTarget, RequestKind};
 
+use primitives::{backoff::Backoff, msgpack};
 use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep_until, timeout},
 };
-use topology::{
-    MemberProfile, NodeName, NodeRole, PoolMember, backoff::Backoff, member::CLUSTER_TAG, msgpack,
-};
+use topology::{MemberProfile, NodeName, NodeRole, PoolMember, member::CLUSTER_TAG};
 use tracing::{debug, info, warn};
 
 use self::{

@@ -14,12 +14,12 @@ use std::{collections::BTreeMap, time::Duration};
 use api::acl::Secret;
 use client::forward_proxy::ForwardProxies;
 use host::spans::{EndedSpan, SpanQueue};
+use primitives::{backoff::Backoff, series};
 use serde_json::Value;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout_at},
 };
-use topology::{backoff::Backoff, series};
 use tracing::{info, warn};
 
 use crate::checks::{JsonClient, JsonRequest};

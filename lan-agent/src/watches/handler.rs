@@ -15,6 +15,7 @@ use api::{
     watch::{WatchConfig, WatchHandler},
 };
 use host::{process_limits, programs};
+use primitives::duration;
 use rustix::process::Pid;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -22,7 +23,6 @@ use tokio::{
     process::Command,
     time::{Instant, sleep_until, timeout_at},
 };
-use topology::duration;
 
 use crate::checks::{CallbackClient, OutputTail, drain, kill_tree, run_on_new_thread};
 

@@ -25,22 +25,24 @@ const FILE_LINES_MAX: usize = 700;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 24] = [
+const CRATES: [(&str, &[&str]); 25] = [
     ("decisions", &[]),
     ("causeway-controller", &["decisions"]),
     ("seeds", &[]),
     ("simulated-network", &[]),
-    ("topology", &["seeds", "simulated-network"]),
-    ("certs", &["topology"]),
-    ("transport", &["simulated-network", "topology", "certs"]),
-    ("api", &["topology"]),
-    ("answers", &["topology", "api"]),
-    ("client", &["topology", "certs", "answers"]),
-    ("host", &["topology"]),
+    ("primitives", &[]),
+    ("topology", &["seeds", "simulated-network", "primitives"]),
+    ("certs", &["primitives", "topology"]),
+    ("transport", &["simulated-network", "primitives", "topology", "certs"]),
+    ("api", &["primitives", "topology"]),
+    ("answers", &["primitives", "topology", "api"]),
+    ("client", &["primitives", "certs", "answers"]),
+    ("host", &["primitives"]),
     (
         "lan-agent",
         &[
             "simulated-network",
+            "primitives",
             "topology",
             "certs",
             "transport",
@@ -50,13 +52,17 @@ const CRATES: [(&str, &[&str]); 24] = [
             "host",
         ],
     ),
-    ("wan-federation", &["seeds", "simulated-network", "topology", "certs", "transport"]),
-    ("state", &["topology", "api"]),
-    ("raft", &["seeds", "simulated-network", "topology", "certs", "api", "state"]),
+    (
+        "wan-federation",
+        &["seeds", "simulated-network", "primitives", "topology", "certs", "transport"],
+    ),
+    ("state", &["primitives", "topology", "api"]),
+    ("raft", &["seeds", "simulated-network", "primitives", "topology", "certs", "api", "state"]),
     (
         "server",
         &[
             "seeds",
+            "primitives",
             "topology",
             "certs",
             "transport",
@@ -70,21 +76,48 @@ const CRATES: [(&str, &[&str]); 24] = [
             "raft",
         ],
     ),
-    ("cli", &["topology", "certs", "api", "answers", "client", "host", "state"]),
-    ("discovery", &["topology", "api", "answers", "client"]),
-    ("proxy", &["topology", "certs", "transport", "api", "answers", "host", "client", "discovery"]),
-    ("xds", &["topology", "certs", "api", "host", "lan-agent", "client", "discovery"]),
+    ("cli", &["primitives", "topology", "certs", "api", "answers", "client", "host", "state"]),
+    ("discovery", &["primitives", "topology", "api", "answers", "client"]),
+    (
+        "proxy",
+        &[
+            "primitives",
+            "topology",
+            "certs",
+            "transport",
+            "api",
+            "answers",
+            "host",
+            "client",
+            "discovery",
+        ],
+    ),
+    (
+        "xds",
+        &["primitives", "topology", "certs", "api", "host", "lan-agent", "client", "discovery"],
+    ),
     (
         "drills",
-        &["topology", "certs", "transport", "api", "answers", "client", "host", "wan-federation"],
+        &[
+            "primitives",
+            "topology",
+            "certs",
+            "transport",
+            "api",
+            "answers",
+            "client",
+            "host",
+            "wan-federation",
+        ],
     ),
-    ("web-ui", &["topology", "api", "answers", "host", "drills"]),
+    ("web-ui", &["primitives", "topology", "api", "answers", "host", "drills"]),
     (
         "dc-server",
         &[
             "tests",
             "seeds",
             "simulated-network",
+            "primitives",
             "topology",
             "certs",
             "transport",
@@ -110,6 +143,7 @@ const CRATES: [(&str, &[&str]); 24] = [
         &[
             "seeds",
             "simulated-network",
+            "primitives",
             "topology",
             "certs",
             "transport",
@@ -155,8 +189,8 @@ const CRATE_OWNERS: [(&[&str], &[&str], &str); 7] = [
     ),
     (
         &["rmp-serde"],
-        &["topology"],
-        "structs must be encoded with their field names: use topology::msgpack",
+        &["primitives"],
+        "structs must be encoded with their field names: use primitives::msgpack",
     ),
     (&["foca"], &["topology"], "only topology::gossip uses it: use its GossipEngine"),
     (
@@ -166,7 +200,7 @@ const CRATE_OWNERS: [(&[&str], &[&str], &str); 7] = [
     ),
 ];
 
-/// Names that topology must not use, because it has no side effects.
+/// Names that primitives and topology must not use, because they have no side effects.
 const IMPURE_NAMES: [&str; 12] = [
     "tokio",
     "UdpSocket",
@@ -222,6 +256,7 @@ fn sources() -> Vec<Source> {
 /// Returns the directory of a crate.
 fn directory_of(name: &str) -> &str {
     match name {
+        "primitives" => "topology/primitives",
         "transport" => "certs/transport",
         "api" => "lan-agent/api",
         "answers" => "lan-agent/answers",
@@ -246,6 +281,7 @@ fn directory_of(name: &str) -> &str {
 
 fn crate_of(path: &str) -> &str {
     let nested = [
+        "primitives",
         "transport",
         "api",
         "answers",
@@ -470,21 +506,28 @@ fn other_programs_start_without_the_secrets_of_the_agent() {
 }
 
 #[test]
-fn topology_is_pure() {
+fn primitives_and_topology_are_pure() {
+    assert_none(["primitives", "topology"].into_iter().flat_map(side_effects).collect());
+}
+
+/// Describes the dependencies and names with which a crate could have side effects.
+fn side_effects(name: &str) -> Vec<String> {
+    let dir = directory_of(name);
     let mut violations = Vec::new();
-    for dep in dependencies("topology") {
+    for dep in dependencies(name) {
         if ["tokio", "socket2", "mio", "hyper", "axum", "async-std"].contains(&dep.as_str()) {
-            violations
-                .push(format!("topology/Cargo.toml: remove {dep}: topology has no side effects"));
+            violations.push(format!("{dir}/Cargo.toml: remove {dep}: {name} has no side effects"));
         }
     }
-    for source in sources().iter().filter(|source| source.path.starts_with("topology/src/")) {
+
+    let prefix = format!("{dir}/src/");
+    for source in sources().iter().filter(|source| source.path.starts_with(&prefix)) {
         for word in IMPURE_NAMES {
             let tests = source.test_items();
             for position in source.occurrences(word) {
                 if !tests.iter().any(|item| item.contains(&position)) {
                     violations.push(format!(
-                        "{}:{}: uses {word}: topology has no access to clock, sockets, files or environment; take the value as an argument",
+                        "{}:{}: uses {word}: {name} has no access to clock, sockets, files or environment; take the value as an argument",
                         source.path,
                         source.line(position),
                     ));
@@ -492,7 +535,7 @@ fn topology_is_pure() {
             }
         }
     }
-    assert_none(violations);
+    violations
 }
 
 #[test]

@@ -17,6 +17,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
+use primitives::overflow::count_overflow;
 
 use super::{
     GossipEngine, GossipEvent, GossipOutput,
@@ -29,7 +30,6 @@ use super::{
 use crate::{
     member::{MemberProfile, NodeRole, PoolMember, segment_label},
     name::NodeName,
-    overflow::count_overflow,
 };
 
 /// Maximum number of remembered rejections. A new rejection displaces the oldest one. Rejected clients leave

@@ -17,6 +17,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
+use primitives::{
+    deflate::{deflate, inflate},
+    hash::mix,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -28,8 +32,6 @@ use super::{
     timers::jittered,
 };
 use crate::{
-    deflate::{deflate, inflate},
-    hash::mix,
     member::{MemberProfile, NodeRole},
     name::NodeId,
 };

@@ -31,6 +31,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use primitives::{
+    backoff::{Backoff, RetryDelays},
+    overflow::count_overflow,
+};
 use rand::{
     SeedableRng,
     rngs::SmallRng,
@@ -41,10 +45,6 @@ use uuid::Uuid;
 pub use self::packet::DATA_LEN_MAX;
 use self::packet::{EventContent, EventPacket, EventRecord, IDS_MAX, KnownId, MAGIC, pack};
 use super::{MemberPresence, timers::jittered};
-use crate::{
-    backoff::{Backoff, RetryDelays},
-    overflow::count_overflow,
-};
 
 /// Interval of push rounds.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);

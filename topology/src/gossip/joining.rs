@@ -12,6 +12,7 @@
 
 use std::{net::SocketAddr, ops::Range, time::Duration};
 
+use primitives::{backoff::Backoff, hash::rank, overflow::count_overflow};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::{
@@ -27,12 +28,7 @@ use super::{
     timers::jittered,
     verdicts::Verdicts,
 };
-use crate::{
-    backoff::Backoff,
-    hash::rank,
-    member::{MemberProfile, NodeRole},
-    overflow::count_overflow,
-};
+use crate::member::{MemberProfile, NodeRole};
 
 /// Maximum number of contacts: as many servers as one `Welcome` response can contain. A further
 /// server displaces the contact with the most failed calls.

@@ -13,9 +13,10 @@
 use std::net::SocketAddr;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use primitives::hash;
 use serde::{Deserialize, Serialize};
 
-use crate::{hash, member::MemberProfile};
+use crate::member::MemberProfile;
 
 use super::config::PoolScope;
 

@@ -7,6 +7,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use primitives::hash::rank;
 use rand::{
     RngExt,
     seq::{IndexedRandom, IteratorRandom},
@@ -20,10 +21,7 @@ use super::{
     schedule, swim,
     timers::jittered,
 };
-use crate::{
-    hash::rank,
-    member::{MemberProfile, MemberStatus, NodeRole},
-};
+use crate::member::{MemberProfile, MemberStatus, NodeRole};
 
 /// Interval of the periodic tasks; also the retry interval for joining.
 pub(super) const TASK_INTERVAL: Duration = Duration::from_secs(1);

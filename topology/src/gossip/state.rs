@@ -8,6 +8,7 @@
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -19,7 +20,6 @@ use super::{
     removal::{DatacenterRemoval, REMOVALS_MAX},
     swim::{self, SwimMember},
 };
-use crate::msgpack;
 
 /// Version of the state format.
 pub(super) const VERSION: u8 = 1;

@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use expect_test::expect;
+use primitives::msgpack;
 
 use self::network::{GossipNetwork, profile, secs};
 use super::{
@@ -22,7 +23,7 @@ use super::{
     record::{MemberRecord, Stamp},
     state::{self, StateEntry, SwimState},
 };
-use crate::{member::MemberStatus, msgpack};
+use crate::member::MemberStatus;
 
 fn addr(number: u16) -> SocketAddr {
     profile("any", "dc1", number).addr

@@ -12,12 +12,13 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use certs::resolver::HostResolver;
+use primitives::duration;
 use tokio::{
     sync::{Notify, mpsc},
     time::{Instant, sleep_until},
 };
 use topology::{
-    Datacenter, duration,
+    Datacenter,
     gossip::{DatacenterRemoval, GossipInput},
 };
 use tracing::{debug, info, warn};

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use topology::token_bucket::TokenBucket;
+use primitives::token_bucket::TokenBucket;
 
 /// The maximum number of sources that are tracked. Further ones share one rate.
 const SOURCES_MAX: usize = 65_536;

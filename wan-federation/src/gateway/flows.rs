@@ -92,7 +92,7 @@ pub enum DatagramAction {
     Drop(DropReason),
 }
 
-topology::named_enum! {
+primitives::named_enum! {
     /// The names are the values of the `reason` label in metrics.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum DropReason {

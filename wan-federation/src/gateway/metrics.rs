@@ -5,7 +5,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-use topology::{
+use primitives::{
     series,
     series::{Counter, Gauge},
 };

@@ -22,8 +22,9 @@ pub(crate) mod collector;
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
+use primitives::{hash, msgpack};
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, NodeName, drain::DatacenterDrain, hash, msgpack};
+use topology::{Datacenter, NodeName, drain::DatacenterDrain};
 
 use crate::health::DatacenterHealth;
 

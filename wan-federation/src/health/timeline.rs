@@ -32,7 +32,7 @@ pub const OBSERVATIONS_MAX: usize = EVENTS_MAX / 2;
 /// servers.
 pub const TEXT_LEN_MAX: usize = 1024;
 
-topology::named_enum! {
+primitives::named_enum! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum TimelineEventKind {
         /// A server became reachable or unreachable, or there is a new leader.

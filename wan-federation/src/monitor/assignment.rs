@@ -14,7 +14,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use topology::{Datacenter, NodeName, hash};
+use primitives::hash;
+use topology::{Datacenter, NodeName};
 
 /// The number of local servers that monitor the same remote server: two, because two must agree
 /// that it is down.

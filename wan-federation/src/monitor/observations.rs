@@ -16,8 +16,9 @@ pub(crate) mod sender;
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
+use primitives::{duration, msgpack};
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, NodeName, duration, msgpack, primary::Primary, site::VoterLayout};
+use topology::{Datacenter, NodeName, primary::Primary, site::VoterLayout};
 
 use super::assignment::ServerKey;
 use crate::{

@@ -8,7 +8,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use topology::backoff::{Backoff, RetryDelays};
+use primitives::backoff::{Backoff, RetryDelays};
 
 /// The port of an entry that names none.
 pub const DEFAULT_PORT: u16 = 8302;

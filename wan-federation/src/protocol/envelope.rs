@@ -23,9 +23,10 @@
 //! ```
 
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use topology::{Datacenter, msgpack};
+use topology::Datacenter;
 use uuid::Uuid;
 
 /// The version of envelopes that this program writes.

@@ -5,8 +5,9 @@
 //! reachable, but nothing else is known about it.
 
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, msgpack, primary::Primary, site::VoterLayout};
+use topology::{Datacenter, primary::Primary, site::VoterLayout};
 use transport::HEARTBEAT_PAYLOAD_LEN_MAX;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -15,8 +15,8 @@ use std::{
     time::Duration,
 };
 
+use primitives::duration;
 use tokio::{sync::Notify, time::Instant};
-use topology::duration;
 
 /// How long after its last request a datacenter counts as active.
 pub(crate) const ACTIVITY_TIMEOUT: Duration = Duration::from_secs(10);

@@ -17,7 +17,7 @@
 
 use std::time::Duration;
 
-use topology::backoff::{Backoff, RetryDelays};
+use primitives::backoff::{Backoff, RetryDelays};
 
 /// Consecutive failures that open the breaker. Few, because each costs a caller up to 2 s, but more
 /// than one request can cause.

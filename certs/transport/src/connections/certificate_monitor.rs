@@ -12,9 +12,9 @@ use certs::{
     store::{KeyGeneration, KeyStore},
     verify::{self, CertificateSide},
 };
+use primitives::backoff::{Backoff, RetryDelays};
 use rustls::pki_types::CertificateDer;
 use tokio::time::Instant;
-use topology::backoff::{Backoff, RetryDelays};
 
 use super::{connection::PeerConnection, heartbeat::Initiator};
 

@@ -13,13 +13,14 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use bytes::Bytes;
 use certs::{identity::Identity, verify::ExpectedPeer};
 use imbl::OrdMap;
+use primitives::backoff::Backoff;
 use rand::rngs::SmallRng;
 use tokio::{
     sync::{Notify, SetOnce},
     time::Instant,
 };
 use tokio_util::sync::CancellationToken;
-use topology::{Datacenter, backoff::Backoff};
+use topology::Datacenter;
 
 use super::path::{PathState, PeerPath};
 use crate::{

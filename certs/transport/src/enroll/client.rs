@@ -18,10 +18,10 @@ use certs::{
     store::{KeyStore, WallClock},
     verify::ENROLMENT_PROTOCOL,
 };
+use primitives::backoff::Backoff;
 use quinn::{EndpointConfig, TokioRuntime};
 use rand::{RngExt, rngs::SmallRng};
 use time::OffsetDateTime;
-use topology::backoff::Backoff;
 use tracing::warn;
 
 use super::{ChannelBinding, EnrolmentReply, EnrolmentRequest, decode, encode};

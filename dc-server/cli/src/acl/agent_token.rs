@@ -2,8 +2,8 @@
 
 use anyhow::{Context, bail, ensure};
 use api::token_name::TokenName;
+use primitives::text;
 use serde_json::json;
-use topology::text;
 
 use crate::{CliCommand, Invocation, flags::ArgumentCount, response::ReadResponse, usage_error};
 

@@ -1,8 +1,8 @@
 //! `acl bootstrap`
 
 use anyhow::ensure;
+use primitives::text;
 use serde_json::{Value, json};
-use topology::text;
 
 use super::{kinds, output};
 use crate::{CliCommand, FORMAT, Invocation, flags::ArgumentCount, response::ReadResponse};

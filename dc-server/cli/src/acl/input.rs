@@ -1,8 +1,8 @@
 //! Flags of `create` and `update`, and the record that they describe.
 
 use anyhow::{Context, bail, ensure};
+use primitives::text;
 use serde_json::{Map, Value, json};
-use topology::text;
 
 use super::{
     lists,

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use host::files;
-use topology::text;
+use primitives::text;
 
 use super::{
     AwsEnvironment,

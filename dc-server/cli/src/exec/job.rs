@@ -14,9 +14,9 @@ use anyhow::{Context, ensure};
 use api::remote_exec::{JobKeys, JobSpec, NodeKey, REMOTE_EXEC};
 use bytes::Bytes;
 use hyper::StatusCode;
+use primitives::duration;
 use serde_json::json;
 use tokio::time::Instant;
-use topology::duration;
 
 use super::results::JobResults;
 use crate::{

@@ -7,9 +7,9 @@
 use answers::kv::KvEntry;
 use anyhow::anyhow;
 use api::wrapped_base64;
+use primitives::text;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use topology::text;
 
 use super::{key_or_prefix, query_keys, strip_leading_slash};
 use crate::{ArgumentCount, CliCommand, Invocation, response::ReadResponse};

@@ -18,8 +18,8 @@
 use std::time::Duration;
 
 use answers::kv::KvEntry;
+use primitives::backoff::Backoff;
 use tokio::time::Instant;
-use topology::backoff::Backoff;
 
 use super::{
     keys::{AcquireStep, KvWrite, LockKeys},

@@ -6,9 +6,9 @@ use answers::CreatedRecord;
 use bytes::Bytes;
 use client::{AgentConnection, ApiRequest, response::ApiResponse};
 use hyper::{Method, StatusCode};
+use primitives::duration;
 use serde::de::IgnoredAny;
 use serde_json::json;
-use topology::duration;
 
 use super::{
     engine::{KeysAnswer, RequestError, SessionAnswer},

@@ -130,8 +130,8 @@ mod tests {
         span::{RequestSpan, SpanContext, SpanResult, SpanSubject, are_exported},
     };
     use futures::FutureExt;
+    use primitives::series::Counter;
     use tokio::sync::mpsc;
-    use topology::series::Counter;
     use tracing_subscriber::layer::SubscriberExt;
     use uuid::Uuid;
 

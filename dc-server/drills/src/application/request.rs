@@ -17,12 +17,12 @@ use hyper::{
     header::{AUTHORIZATION, HOST, HeaderName, HeaderValue},
 };
 use percent_encoding::percent_decode_str;
+use primitives::duration;
 use serde::{Deserialize, Serialize};
 use tokio::{
     net::{TcpStream, lookup_host},
     time::timeout,
 };
-use topology::duration;
 
 use crate::drill::workload::dns;
 

@@ -433,7 +433,7 @@ impl DrillStep {
 impl fmt::Display for DrillStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Run(time) => write!(f, "run for {}", topology::duration::format(*time)),
+            Self::Run(time) => write!(f, "run for {}", primitives::duration::format(*time)),
             Self::Inject(fault) => write!(f, "{fault}"),
             Self::Expect(expectation) => {
                 write!(f, "expect that {}", expectation.state.describe().0)

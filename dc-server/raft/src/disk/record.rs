@@ -11,7 +11,7 @@
 use std::io;
 
 use openraft::entry::RaftEntry;
-use topology::msgpack;
+use primitives::msgpack;
 
 use super::StoredLogState;
 use crate::protocol::{LeaderId, LogEntry, LogId, Vote};

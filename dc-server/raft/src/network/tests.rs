@@ -7,8 +7,8 @@ use api::rpc::RequestId;
 use expect_test::{Expect, expect};
 use openraft::{EntryPayload, LogId as AnyLogId, Membership as Members, vote::RaftLeaderId};
 use parking_lot::Mutex;
+use primitives::msgpack;
 use state::{LogCommand, WriteOp};
-use topology::msgpack;
 use uuid::Uuid;
 
 use super::*;

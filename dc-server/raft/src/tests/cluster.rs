@@ -10,12 +10,13 @@ use std::{
 use api::rpc::SendFuture;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use primitives::msgpack;
 use simulated_network::{Link, Links};
 use state::{
     ApplyResult, LogCommand, ReplicatedState, command::support::CommandGroup, fixtures::set_key,
 };
 use tokio::time::{Instant, sleep, timeout_at};
-use topology::{NodeName, msgpack};
+use topology::NodeName;
 
 use crate::{
     Config, Raft, RaftError, ReadConsistency,

@@ -31,12 +31,13 @@ use api::{
     json_record::{FieldType, ObjectSchema},
     rpc::{RpcError, acl::AclKind},
 };
+use primitives::duration;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use state::acl::AclTable;
 use time::OffsetDateTime;
 use tokio::time::Instant;
-use topology::{Datacenter, duration};
+use topology::Datacenter;
 use tracing::warn;
 
 pub use auth_method::{AuthMethod, TokenLocality};

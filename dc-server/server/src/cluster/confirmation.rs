@@ -22,8 +22,9 @@ use std::{
 };
 
 use api::catalog::{Text, Unconfirmed};
+use primitives::duration::millis;
 use state::{ReplicatedState, catalog::CatalogHost};
-use topology::{PoolMember, duration::millis};
+use topology::PoolMember;
 
 use super::reconcile::{JOIN_TIME, SETTLED_PER_AGENT, had_agent};
 

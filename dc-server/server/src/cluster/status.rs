@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use answers::operator::{RaftConfiguration, RaftPeer};
 use api::rpc::Answer;
+use primitives::duration::{self, millis};
 use raft::{Raft, RaftRole, RaftServer};
-use topology::{
-    PoolMember, Site,
-    duration::{self, millis},
-};
+use topology::{PoolMember, Site};
 
 use super::autopilot::sites;
 use crate::context::json;

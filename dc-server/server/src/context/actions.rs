@@ -17,12 +17,13 @@ use api::rpc::{
     Answer, Consistency, Operation, RpcError, RpcRequest, acl::AclKind, operation::FederationScope,
 };
 use host::files::saved_file::SavedFile;
+use primitives::hash::hash;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep},
 };
-use topology::{Datacenter, NodeName, hash::hash};
+use topology::{Datacenter, NodeName};
 use tracing::{info, warn};
 use wan_federation::health::timeline::{
     EventSummary, TEXT_LEN_MAX, TimelineEvent, TimelineEventKind, TimelineNote,

@@ -19,8 +19,9 @@ use lan_agent::{
         link_client::{LAN_STATE, RPC},
     },
 };
+use primitives::msgpack;
 use raft::{Raft, RaftMessageError};
-use topology::{NodeRole, gossip::PeerCredentials, msgpack};
+use topology::{NodeRole, gossip::PeerCredentials};
 use transport::{LinkRequest, PeerService, ReplyFuture, RequestKind, ServiceRejection};
 use wan_federation::{Federation, protocol::OBSERVATIONS};
 

@@ -24,9 +24,10 @@ use lan_agent::servers::{
     server_status::ServerStatus,
 };
 use parking_lot::Mutex;
+use primitives::{series, series::Counter, token_bucket::TokenBucket};
 use serde::Serialize;
 use tokio::{sync::watch, time::Instant};
-use topology::{NodeRole, series, series::Counter, token_bucket::TokenBucket};
+use topology::NodeRole;
 use tracing::warn;
 
 series! {
@@ -58,7 +59,7 @@ pub struct RequestRates {
     pub rpc_max_burst: u32,
 }
 
-topology::named_enum! {
+primitives::named_enum! {
     /// What a server does with requests that exceed a rate.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
     #[serde(rename_all = "snake_case")]

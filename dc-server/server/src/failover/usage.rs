@@ -21,10 +21,11 @@ use api::{
     rpc::{Answer, AnswerOutcome, Operation, RecordRead, RecordWrite, TxnOp},
 };
 use parking_lot::Mutex;
+use primitives::duration;
 use serde::{Deserialize, Serialize};
 use state::catalog::FoldedKey;
 use tokio::time::Instant;
-use topology::{Datacenter, duration};
+use topology::Datacenter;
 
 use self::remote_uses::RemoteUseTable;
 use super::{

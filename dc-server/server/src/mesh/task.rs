@@ -17,9 +17,10 @@ use std::{sync::Arc, time::Duration};
 
 use certs::mesh::authority::MeshKey;
 use lan_agent::servers::rpc_client::RpcClient;
+use primitives::backoff::Backoff;
 use raft::RaftRole;
 use tokio::time::sleep;
-use topology::{Datacenter, Primary, backoff::Backoff};
+use topology::{Datacenter, Primary};
 use tracing::{debug, info, warn};
 
 use super::requests::MeshRequests;

@@ -7,7 +7,7 @@ use std::{ops::RangeInclusive, sync::Arc};
 use api::rpc::wire::{BodyDigest, DEFLATED_LEN_MAX};
 use bytes::Bytes;
 use lan_agent::limits::long_work::LongWork;
-use topology::deflate::deflate;
+use primitives::deflate::deflate;
 
 use super::recent_bodies::RecentBodies;
 
@@ -58,8 +58,8 @@ impl DeflatedBodies {
 
 #[cfg(test)]
 mod tests {
+    use primitives::deflate::inflate;
     use rand::{RngExt, SeedableRng, rngs::SmallRng};
-    use topology::deflate::inflate;
 
     use super::*;
 

@@ -19,6 +19,7 @@ use api::{
 };
 use bytes::Bytes;
 use certs::mesh::authority::CertificateDetails;
+use primitives::duration;
 use serde_json::{Value, json};
 use state::{
     ReplicatedState,
@@ -26,7 +27,7 @@ use state::{
     record_table::RecordKey,
     watch::WatchTopic,
 };
-use topology::{Datacenter, duration, letter_case::is_same_name};
+use topology::{Datacenter, letter_case::is_same_name};
 
 use super::visibility::Visibility;
 

@@ -4,9 +4,10 @@ use std::borrow::Cow;
 
 use api::catalog::{CatalogNode, CatalogService, HealthCheck, Presentation};
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::Serialize;
 use state::catalog::{CatalogHost, IndexedRecord};
-use topology::{Datacenter, msgpack};
+use topology::Datacenter;
 
 use super::lookup::{NodeInstances, PlacedCheck, PlacedInstance, checks_at};
 

@@ -23,9 +23,10 @@ use drills::{
     processes::progress::ProgressReporter,
     report::DrillReport,
 };
+use primitives::duration;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio_util::sync::CancellationToken;
-use topology::{Datacenter, duration, plan::TopologyPlan};
+use topology::{Datacenter, plan::TopologyPlan};
 
 use super::{
     DrillContext, DrillTask, against, embedded_drill, file_task, random_time, read_text,

@@ -6,6 +6,7 @@ use api::{
     catalog::Text,
     mesh_ca::{CaRoot, MeshCa},
 };
+use primitives::msgpack;
 use raft::protocol::SnapshotMeta;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -18,7 +19,6 @@ use state::{
     snapshot::{MAGIC, frames::Frame, sections::FrameContent},
     txn::{TxnCatalogResult, TxnKvResult, TxnOutcome, TxnResult},
 };
-use topology::msgpack;
 
 /// A record without its content.
 pub(super) struct RecordSummary {

@@ -2,10 +2,10 @@
 
 use anyhow::bail;
 use cli::flags::ParsedArgs;
+use drills::map::{self, svg, text};
 use serde_json::{Value, json};
 use topology::{
     Datacenter,
-    map::{self, svg, text},
     plan::{PlannedFailover, PlannedMesh, TopologyPlan},
 };
 

@@ -13,9 +13,9 @@ use api::{
     token_name::TokenName,
 };
 use lan_agent::tokens::TokenValues;
+use primitives::duration;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, json};
-use topology::duration;
 
 use crate::config::{
     build::ConfigBuilder,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use lan_agent::dns::settings::{DnsSettings, PLAIN_ANSWERS_MAX, Recursors, Soa, Zone};
-use topology::duration;
+use primitives::duration;
 
 use crate::config::{
     build::ConfigBuilder,

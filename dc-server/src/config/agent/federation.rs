@@ -117,7 +117,11 @@ impl ConfigBuilder<'_> {
         const PATH: &str = "federation.detection_time";
         let time = self.duration(PATH);
         if !(DETECTION_TIME..=DETECTION_TIME_MAX).contains(&time) {
-            self.add_bad_value(PATH, "a duration from 1s to 5m", topology::duration::format(time));
+            self.add_bad_value(
+                PATH,
+                "a duration from 1s to 5m",
+                primitives::duration::format(time),
+            );
         }
         time
     }

@@ -8,10 +8,11 @@ use api::{
     mesh_ca::{CaConfiguration, check_provider},
 };
 use lan_agent::local::EXPOSE_PORTS;
+use primitives::duration;
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use server::mesh::{MeshActivation, MeshConfig, authority::load_external};
-use topology::{NodeRole, duration};
+use topology::NodeRole;
 
 use crate::config::{
     build::ConfigBuilder,

@@ -17,8 +17,9 @@ use certs::{
 };
 use host::files;
 use lan_agent::{pool::LanPool, sockets::address::resolve, tokens::AgentTokens};
+use primitives::{msgpack, text};
 use serde_json::Value;
-use topology::{NodeName, NodeRole, msgpack, text};
+use topology::{NodeName, NodeRole};
 use tracing::warn;
 use transport::{
     enroll::{ChannelBinding, EnrolmentClient, EnrolmentConfig, EnrolmentSource},

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use certs::store::WallClock;
 use client::forward_proxy::ForwardProxies;
 use lan_agent::servers::rpc_client::ServerControl;
+use primitives::msgpack;
 use rand::{RngExt, rngs::SmallRng};
 use serde_json::{Value, json};
 use server::{
@@ -21,7 +22,7 @@ use server::{
     dispatch::{route::Origin, server_agent::ServerAgent},
 };
 use tokio::time::Instant;
-use topology::{MemberStatus, NodeName, NodeRole, msgpack};
+use topology::{MemberStatus, NodeName, NodeRole};
 use transport::enroll::{
     EnrolmentClaim, EnrolmentDecision, EnrolmentPolicy, EnrolmentServer, IssuerConfig,
 };

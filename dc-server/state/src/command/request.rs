@@ -5,7 +5,7 @@ use api::{
     prepared_query::PreparedQueryDefinition,
     rpc::{Operation, RecordWrite, RpcError, import::ImportRequest},
 };
-use topology::msgpack;
+use primitives::msgpack;
 
 use super::WriteOp;
 use crate::record_table::changes::RecordChanges;

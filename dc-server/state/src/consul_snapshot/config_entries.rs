@@ -10,10 +10,10 @@ use api::{
     json_record::{FieldType, ObjectSchema},
 };
 use bytes::Bytes;
+use primitives::{duration, msgpack};
 use rmp::encode::write_map_len;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use topology::{duration, msgpack};
 
 use super::{
     record::split_value,

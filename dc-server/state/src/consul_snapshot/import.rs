@@ -17,9 +17,9 @@ use api::{
     rpc::snapshot::ConversionReport,
 };
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
-use topology::msgpack;
 
 use self::acl::ImportedAcl;
 use super::{

@@ -9,9 +9,9 @@ use std::{
 };
 
 use api::json_record::{FieldType, ObjectSchema};
+use primitives::msgpack;
 use rmp::Marker;
 use serde::Deserialize;
-use topology::msgpack;
 
 use super::ConsulSnapshotError;
 

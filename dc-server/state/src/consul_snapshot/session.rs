@@ -6,8 +6,8 @@ use api::{
     catalog::Text,
     rpc::session::{LOCK_DELAY_MAX, SessionBehavior, SessionDefinition},
 };
+use primitives::duration;
 use serde::Deserialize;
-use topology::duration;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]

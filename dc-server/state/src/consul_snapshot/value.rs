@@ -15,6 +15,7 @@ use std::{fmt, io::Write};
 
 use api::json_record::{FieldType, ObjectSchema};
 use base64::{Engine, engine::general_purpose::STANDARD};
+use primitives::{duration, msgpack};
 use rmp::{Marker, encode};
 use serde::{
     Deserialize, Deserializer,
@@ -22,7 +23,6 @@ use serde::{
 };
 use serde_json::{Map, Number, Value};
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use topology::{duration, msgpack};
 
 /// Seconds from the year 1, where Go's times start, to 1970.
 const UNIX_EPOCH: i64 = 62_135_596_800;

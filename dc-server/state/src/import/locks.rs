@@ -12,7 +12,7 @@ use api::{
         session::{LOCK_DELAY_MAX, SessionDefinition, TTL_MIN},
     },
 };
-use topology::duration;
+use primitives::duration;
 
 use super::ImportState;
 use crate::{ChangeSet, ReplicatedState, sessions::Session};

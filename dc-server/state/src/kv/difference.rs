@@ -219,8 +219,8 @@ mod tests {
                     KvTestChange::Pull { len_aim } => {
                         let changed = table.changed_since(&prefixes, progress.index);
                         let page = table.diff(&prefixes, progress, len_aim);
-                        let bytes = topology::msgpack::encode(&page).unwrap();
-                        let page: KvDiff = topology::msgpack::decode(&bytes).unwrap();
+                        let bytes = primitives::msgpack::encode(&page).unwrap();
+                        let page: KvDiff = primitives::msgpack::decode(&bytes).unwrap();
                         prop_assert!(page.since() == 0 || page.since() == progress.index);
                         let upto = page.upto();
                         let more = page.target().is_some();

@@ -8,8 +8,8 @@
 
 use api::catalog::Text;
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize};
-use topology::msgpack;
 
 use super::{Record, RecordDefinition, RecordKey, StoredRecord};
 

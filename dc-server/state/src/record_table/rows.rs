@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use api::catalog::Text;
 use bytes::Bytes;
+use primitives::{hash::hash, msgpack};
 use serde::{Deserialize, Serialize};
-use topology::{hash::hash, msgpack};
 
 use super::{Record, RecordDefinition, RecordKey, RecordTable, changes::ChangeTime};
 use crate::range_after;

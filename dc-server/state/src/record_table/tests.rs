@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use api::config_entry::ConfigEntryDefinition;
+use primitives::msgpack;
 use proptest::prelude::*;
-use topology::msgpack;
 
 use super::{
     DELETIONS_MAX, Record, RecordDefinition, RecordKey, StoredRecord,

@@ -3,8 +3,8 @@
 use api::{
     acl::Secret, catalog::Text, config_entry::ConfigEntryDefinition, rpc::session::LockVerb,
 };
+use primitives::msgpack;
 use proptest::prelude::*;
-use topology::msgpack;
 
 use super::*;
 use crate::{

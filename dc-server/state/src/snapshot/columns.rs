@@ -261,7 +261,7 @@ mod tests {
             })
             .collect();
         let (columns, _) = RequestColumns::write(rows.iter().map(|(id, row)| (*id, row)));
-        let bytes = topology::msgpack::encode(&columns).unwrap();
+        let bytes = primitives::msgpack::encode(&columns).unwrap();
         assert!(bytes.len() < 3_100, "{}", bytes.len());
     }
 }

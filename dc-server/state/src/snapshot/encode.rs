@@ -3,8 +3,8 @@
 use std::{collections::VecDeque, num::NonZeroU64};
 
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::Serialize;
-use topology::msgpack;
 
 use super::{
     END, FRAME_HEAD_LEN, FrameTotals, HEADER, MAGIC, SnapshotHeader, checksum,

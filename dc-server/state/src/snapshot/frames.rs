@@ -2,7 +2,7 @@
 
 use api::rpc::snapshot::GZIP;
 use bytes::{Buf, Bytes, BytesMut};
-use topology::msgpack;
+use primitives::msgpack;
 
 use super::{END, FRAME_HEAD_LEN, FRAME_LEN_MAX, FrameTotals, MAGIC, checksum};
 

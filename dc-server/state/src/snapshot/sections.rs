@@ -16,8 +16,9 @@ use api::{
     rpc::RequestId,
 };
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::{Serialize, de::DeserializeOwned};
-use topology::{drain::TEXT_LEN_MAX, msgpack};
+use topology::drain::TEXT_LEN_MAX;
 
 use super::{
     FRAME_LEN_AIM, HEADER, MaintenanceFrame, OPTIONAL, SnapshotHeader,

@@ -13,8 +13,9 @@ use api::{
     },
 };
 use bytes::Bytes;
+use primitives::msgpack;
 use proptest::prelude::*;
-use topology::{Coordinate, msgpack};
+use topology::Coordinate;
 use uuid::Uuid;
 
 use super::{

@@ -4,7 +4,7 @@ use std::{borrow::Cow, fmt};
 
 use serde::{Deserialize, Serialize};
 
-topology::named_enum! {
+primitives::named_enum! {
     /// What a rule is about, with the names of Consul's rules.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
@@ -59,7 +59,7 @@ impl Resource {
     }
 }
 
-topology::named_enum! {
+primitives::named_enum! {
     /// Each level includes the lower ones.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum Access {

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Access, Resource};
 use crate::catalog::Text;
 
-topology::named_enum! {
+primitives::named_enum! {
     /// What a policy says about a name.
     ///
     /// Ordered by precedence: of two rules for the same name, the higher one applies.

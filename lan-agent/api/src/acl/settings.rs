@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-topology::named_enum! {
+primitives::named_enum! {
     /// Applies where no rule does.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
     #[serde(rename_all = "snake_case")]
@@ -16,7 +16,7 @@ topology::named_enum! {
     }
 }
 
-topology::named_enum! {
+primitives::named_enum! {
     /// What a client agent does if no server can resolve a token.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
     pub enum DownPolicy {

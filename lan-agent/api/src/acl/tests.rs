@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use primitives::msgpack;
 use proptest::prelude::*;
-use topology::msgpack;
 
 use super::*;
 use crate::rpc::RpcError;

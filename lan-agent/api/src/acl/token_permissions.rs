@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize};
-use topology::msgpack;
 
 use super::{Authorizer, DefaultPolicy, RuleSet, TokenInfo};
 use crate::error::RpcError;

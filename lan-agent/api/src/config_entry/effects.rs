@@ -179,7 +179,7 @@ fn expected_instead(key: &str, value: &Value) -> Option<&'static str> {
         "mode" => (text == "direct", "direct"),
         "protocol" => (Protocol::parse(text).is_ok(), "tcp, http, http2 or grpc"),
         "bind_address" => (text == "localhost" || text.parse::<IpAddr>().is_ok(), "an IP address"),
-        "envoy_stats_flush_interval" => (topology::duration::parse(text).is_ok(), "a duration"),
+        "envoy_stats_flush_interval" => (primitives::duration::parse(text).is_ok(), "a duration"),
         _ if key.starts_with("balance_") => (text == "exact_balance", "exact_balance"),
         "bind_port" => (is_within(0..=u16::MAX.into()), "a port"),
         "max_request_headers_kb" => (is_within(0..=8192), "a whole number up to 8192"),

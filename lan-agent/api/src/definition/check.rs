@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use primitives::duration;
 use serde::{Deserialize, Serialize};
-use topology::duration;
 
 use super::{DefinitionError, service};
 use crate::{

@@ -7,9 +7,10 @@ use std::{
     time::Duration,
 };
 
+use primitives::duration;
 use serde::Deserialize;
 use serde_json::Value;
-use topology::{Datacenter, duration, letter_case::is_same_name};
+use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
     ChainEdge, ChainFailover, ChainNode, ChainRequest, ChainSplit, ChainTarget, DiscoveryChain,

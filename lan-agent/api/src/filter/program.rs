@@ -1,6 +1,6 @@
 //! Compiles expressions: resolves selectors and converts values to the types of their fields.
 
-use topology::boolean;
+use primitives::boolean;
 
 use super::{
     FilterError, PATTERNS_MAX, STATES_LEN_MAX,

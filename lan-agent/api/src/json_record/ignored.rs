@@ -14,8 +14,8 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use primitives::duration;
 use serde_json::Value;
-use topology::duration;
 
 use super::{
     FieldError,

@@ -3,9 +3,9 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use primitives::duration;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use topology::duration;
 
 use super::{
     FieldError, FromJson, JsonField, RecordFields, RecordFormat::Converted, limits, normalized,

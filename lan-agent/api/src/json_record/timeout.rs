@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use primitives::duration;
 use serde::{Deserialize, Deserializer, Serializer, de::Error};
 use serde_json::Value;
-use topology::duration;
 
 /// A timeout that is turned off. It is longer than all others.
 pub const NO_TIMEOUT: Duration = Duration::MAX;

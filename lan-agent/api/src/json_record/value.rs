@@ -2,8 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use primitives::{boolean, duration};
 use serde_json::{Map, Value};
-use topology::{boolean, duration};
 
 use super::{
     FieldError, RecordFields, RecordFormat,

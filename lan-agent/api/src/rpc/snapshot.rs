@@ -16,8 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize};
-use topology::msgpack;
 use uuid::Uuid;
 
 use super::{RpcError, acl::Confidential};

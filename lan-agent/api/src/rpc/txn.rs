@@ -57,7 +57,7 @@ pub enum CatalogRecord {
     Check(Text, HealthCheck),
 }
 
-topology::named_enum! {
+primitives::named_enum! {
     /// The verbs of KV operations, with Consul's names.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "kebab-case")]
@@ -81,7 +81,7 @@ topology::named_enum! {
     }
 }
 
-topology::named_enum! {
+primitives::named_enum! {
     /// The verbs of catalog operations, with Consul's names.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
     #[serde(rename_all = "kebab-case")]

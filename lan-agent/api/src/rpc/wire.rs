@@ -21,9 +21,10 @@ mod reply;
 use std::{borrow::Cow, time::Duration};
 
 use bytes::{BufMut, Bytes};
+use primitives::{duration::millis, msgpack};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use topology::{Datacenter, duration::millis, msgpack};
+use topology::Datacenter;
 
 use super::{
     Blocking, Consistency, Operation, RequestId, RpcError, RpcRequest, TraceId,

@@ -13,9 +13,9 @@ use std::{
 };
 
 use bytes::Bytes;
+use primitives::text;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::task::spawn_blocking;
-use topology::text;
 use tracing::warn;
 
 use crate::files;

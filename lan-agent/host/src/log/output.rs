@@ -17,7 +17,7 @@ use std::{
 };
 
 use parking_lot::{Condvar, Mutex};
-use topology::{series, series::Counter};
+use primitives::{series, series::Counter};
 use tracing::error;
 
 use super::{

@@ -164,7 +164,7 @@ fn percent<'de, D: Deserializer<'de>>(setting: D) -> Result<Option<u32>, D::Erro
 fn duration<'de, D: Deserializer<'de>>(setting: D) -> Result<Option<Duration>, D::Error> {
     let value = Value::deserialize(setting)?;
     let time = match number(&value) {
-        0 => value.as_str().and_then(|text| topology::duration::parse(text).ok()),
+        0 => value.as_str().and_then(|text| primitives::duration::parse(text).ok()),
         nanoseconds => Some(Duration::from_nanos(nanoseconds)),
     };
     Ok(time.filter(|time| time.as_millis() > 0))

@@ -124,8 +124,10 @@ impl Drop for PendingLine {
         if !variables.contains_key(SERVICE) {
             return;
         }
-        variables
-            .insert("DURATION".to_owned(), topology::duration::millis(self.start.elapsed()).into());
+        variables.insert(
+            "DURATION".to_owned(),
+            primitives::duration::millis(self.start.elapsed()).into(),
+        );
         let line = match &self.queue.format {
             Value::String(format) => fill_text(format, variables),
             format => fill_json(format, variables).to_string(),

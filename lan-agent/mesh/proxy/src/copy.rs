@@ -14,8 +14,8 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use primitives::series::Counter;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-use topology::series::Counter;
 
 use crate::socket::BUFFER_LEN;
 

@@ -1,6 +1,6 @@
 //! Metrics of a proxy or gateway.
 
-use topology::series;
+use primitives::series;
 
 use crate::error::ConnectionError;
 

@@ -15,12 +15,10 @@ use api::rpc::mesh::{ReportCoverage, RequestCounts};
 use client::{AgentConnection, ApiRequest};
 use hyper::Method;
 use parking_lot::Mutex;
+use primitives::series::{Counter, Gauge};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
-use topology::{
-    Datacenter,
-    series::{Counter, Gauge},
-};
+use topology::Datacenter;
 use tracing::debug;
 
 use crate::metrics::ProxyMetrics;

@@ -102,7 +102,7 @@ impl Bootstrap<'_> {
             "stats_sinks": self.stats_sinks()?,
         });
         if !options.envoy_stats_flush_interval.is_empty() {
-            let interval = topology::duration::parse(&options.envoy_stats_flush_interval)
+            let interval = primitives::duration::parse(&options.envoy_stats_flush_interval)
                 .context("envoy_stats_flush_interval")?;
             file["stats_flush_interval"] = format!("{}s", interval.as_secs_f64()).into();
         }

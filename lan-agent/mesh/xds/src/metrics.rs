@@ -1,6 +1,6 @@
 //! Metrics of the xDS server.
 
-use topology::series;
+use primitives::series;
 
 series! {
     pub struct XdsMetrics {

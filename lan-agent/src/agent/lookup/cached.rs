@@ -9,8 +9,8 @@ use api::{
     failover_policy::FAILOVER_INDEX_MIN,
     rpc::{Answer, Blocking, Consistency, RpcError},
 };
+use primitives::duration;
 use tokio::time::Instant;
-use topology::duration;
 
 use super::LookupAnswer;
 use crate::{

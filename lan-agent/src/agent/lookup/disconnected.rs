@@ -10,8 +10,8 @@ use api::{
     catalog::LookupSubject,
     rpc::{Blocking, RpcError},
 };
+use primitives::hash::hash;
 use tokio::time::{Instant, sleep_until};
-use topology::hash::hash;
 
 use super::{LookupAnswer, LookupRequest, resolve, sources::SourceOrder};
 use crate::{agent::Agent, cache::CachedRead};

@@ -8,13 +8,13 @@ use api::{
     rpc::{AnswerMeta, AnswerOutcome},
 };
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::Serialize;
 use serde_json::json;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep, timeout},
 };
-use topology::msgpack;
 
 use super::*;
 use crate::{

@@ -9,6 +9,8 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use primitives::overflow::count_overflow;
+
 use super::{DroppedMember, MemberEntry, MemberList, RecordOutcome};
 use crate::{
     gossip::{
@@ -17,7 +19,6 @@ use crate::{
         record::{MemberRecord, Stamp},
     },
     name::Datacenter,
-    overflow::count_overflow,
 };
 
 /// Maximum number of remembered conflicts: the servers of some dozen datacenters. A further server

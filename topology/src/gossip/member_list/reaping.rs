@@ -5,12 +5,13 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
+use primitives::overflow::count_overflow;
+
 use super::{DroppedMember, MEMBERS_MAX, MemberEntry, MemberList};
 use crate::{
     gossip::record::{LeaveState, MemberRecord},
     member::{MemberProfile, MemberStatus, NodeRole, PoolMember},
     name::Datacenter,
-    overflow::count_overflow,
 };
 
 impl MemberList {

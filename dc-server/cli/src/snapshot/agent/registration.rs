@@ -14,9 +14,9 @@ use api::catalog::CheckStatus;
 use bytes::Bytes;
 use client::{AgentConnection, ApiRequest};
 use hyper::Method;
+use primitives::duration;
 use serde_json::{Value, json};
 use tokio::{sync::watch, time::sleep};
-use topology::duration;
 use tracing::{info, warn};
 
 use super::{REQUEST_TIMEOUT, settings::Settings};

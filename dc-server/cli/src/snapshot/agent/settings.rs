@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, env, path::PathBuf, time::Duration};
 
 use anyhow::{Context, ensure};
-use topology::duration;
+use primitives::duration;
 
 use crate::{
     aws::{AwsEnvironment, credentials::Credentials},

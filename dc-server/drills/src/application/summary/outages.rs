@@ -2,7 +2,7 @@
 //!
 //! An outage that only ended with its fault has the length that the drill chose, so it is not stated as a time.
 
-use topology::duration;
+use primitives::duration;
 
 use super::{ApplicationHistory, ProbeHistory, seen};
 use crate::{

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use api::rpc::RpcError;
+use primitives::duration;
 use serde_json::{Map, Value};
-use topology::duration;
 
 use super::{VerifiedIdentity, jwt::JwtIssuer, kubernetes::KubernetesCluster};
 

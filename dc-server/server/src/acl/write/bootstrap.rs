@@ -12,11 +12,11 @@ use api::{
     acl_record::{AclDefinition, GLOBAL_MANAGEMENT_ID, Grants, Link, Timestamp, Token, fields},
     rpc::RpcError,
 };
+use primitives::text;
 use rand::rngs::StdRng;
 use serde_json::Value;
 use state::WriteOp;
 use tokio::fs;
-use topology::text;
 use tracing::warn;
 
 use super::{WriteContext, new_id, token::check_new_id};

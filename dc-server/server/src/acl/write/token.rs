@@ -11,10 +11,11 @@ use api::{
         acl::{AclKind, AclVerb, AclWrite},
     },
 };
+use primitives::duration;
 use rand::rngs::StdRng;
 use serde_json::{Map, Value};
 use state::{WriteOp, acl::AclRecordId, record_table::RecordKey};
-use topology::{Datacenter, duration};
+use topology::Datacenter;
 use uuid::Uuid;
 
 use super::{Prepared, WriteContext, check_same_id, grants, new_id, set};

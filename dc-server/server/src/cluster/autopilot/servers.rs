@@ -5,11 +5,12 @@ use std::time::Duration;
 use answers::operator::{
     AutopilotHealth, AutopilotServer, AutopilotState, HealthServer, StateServer,
 };
+use primitives::duration;
 use raft::LogProgress;
 use state::ReplicatedState;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::Instant;
-use topology::{MemberStatus, duration};
+use topology::MemberStatus;
 
 use super::{
     READ_REPLICA_TAG,

@@ -6,10 +6,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use api::rpc::RpcError;
+use primitives::duration;
 use serde::{Deserialize, Deserializer, Serialize, de::Error, de::IgnoredAny};
 use serde_json::Value;
 use state::{ReplicatedState, autopilot::AutopilotSettings};
-use topology::duration;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]

@@ -4,10 +4,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use primitives::msgpack;
 use raft::Raft;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-use topology::msgpack;
 use transport::{RequestKind, ServiceRejection};
 
 use super::cluster_search::ClusterSearch;

@@ -19,9 +19,10 @@ use lan_agent::{
     sockets::address::{AddressList, resolve},
 };
 use parking_lot::Mutex;
+use primitives::msgpack;
 use raft::Raft;
 use tokio::time::{Instant, sleep_until, timeout};
-use topology::{MemberProfile, NodeName, PoolMember, msgpack};
+use topology::{MemberProfile, NodeName, PoolMember};
 use transport::{LinkEndpoint, LinkReply, LinkRequest, LinkTarget, error::CallError};
 use wan_federation::Federation;
 

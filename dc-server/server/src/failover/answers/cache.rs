@@ -15,8 +15,9 @@ use api::{
     failover_policy::{FAILOVER_INDEX_MAX, FAILOVER_INDEX_MIN},
     rpc::RpcError,
 };
+use primitives::hash::hash;
 use state::{catalog::CatalogPart, view::CurrentState};
-use topology::{Datacenter, hash::hash};
+use topology::Datacenter;
 
 use crate::{
     failover::{

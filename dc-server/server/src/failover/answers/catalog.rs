@@ -14,8 +14,9 @@ use api::{
     filter,
     rpc::{Answer, AnswerMeta, AnswerOutcome, Blocking, RpcError},
 };
+use primitives::hash::hash;
 use tokio::time::Instant;
-use topology::{Datacenter, hash::hash};
+use topology::Datacenter;
 
 use super::{
     body::ServedTarget,

@@ -5,7 +5,7 @@ use api::{
     rpc::RpcError,
 };
 use bytes::{BufMut, Bytes, BytesMut};
-use topology::msgpack;
+use primitives::msgpack;
 
 pub fn lists(form: AnswerFormat, mut bodies: Vec<Bytes>) -> Result<Bytes, RpcError> {
     if bodies.len() == 1 {

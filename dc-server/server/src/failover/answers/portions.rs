@@ -10,7 +10,7 @@ use api::{
     catalog::{AnswerFormat, CatalogLookup},
     failover_policy::{CallingAgent, InstanceCount},
 };
-use topology::hash::mix;
+use primitives::hash::mix;
 
 use crate::{
     failover::decision::shares::EPSILON,

@@ -13,13 +13,13 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use api::rpc::drain::{DrainChange, DrainOptions};
+use primitives::duration::{self, millis};
 use topology::{
     Datacenter,
     drain::{
         AcceptedFinding, DatacenterDrain, DrainState, EXPIRES_HOURS_MAX, Practice, PracticeOutcome,
         PracticeResult, STEP_PERCENT, TEXT_LEN_MAX,
     },
-    duration::{self, millis},
 };
 
 use super::{objections::RuleCheck, receivers::Shortage};

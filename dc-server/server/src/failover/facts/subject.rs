@@ -14,10 +14,11 @@ use api::{
     rpc::RpcError,
 };
 use bytes::Bytes;
+use primitives::msgpack;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use state::{ReplicatedState, sizes::InstanceFilter, watch::WatchTopic};
-use topology::{Datacenter, msgpack};
+use topology::Datacenter;
 use uuid::Uuid;
 
 use crate::query::lan_segment;

@@ -35,9 +35,10 @@ use answers::{
     readiness::{self, Readiness},
 };
 use api::catalog::Text;
+use primitives::duration;
 use serde::Serialize;
 use state::catalog::FoldedKey;
-use topology::{Datacenter, drain::AcceptedFinding, duration, letter_case::is_same_name};
+use topology::{Datacenter, drain::AcceptedFinding, letter_case::is_same_name};
 
 use super::forecast::AvailableWeights;
 use crate::{
@@ -68,7 +69,7 @@ const DEPENDENCIES: [(UseKind, &str, &str, &str); 5] = [
 /// A server certificate in a remaining datacenter is a finding if it expires within this time.
 const CERTIFICATE_LIFE_MIN: Duration = Duration::from_secs(3 * 24 * 60 * 60);
 
-topology::named_enum! {
+primitives::named_enum! {
     /// What is checked. Operators name these rules to override them.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
     #[serde(rename_all = "lowercase")]

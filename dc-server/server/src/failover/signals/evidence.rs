@@ -14,9 +14,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use api::catalog::Text;
+use primitives::duration::millis;
 use serde::{Deserialize, Serialize};
 use state::caller_limits::LimitKey;
-use topology::duration::millis;
 
 /// The number of samples that are kept for each observer. Errors must last through all of them before lookups
 /// move.

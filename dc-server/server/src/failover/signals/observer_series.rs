@@ -7,7 +7,7 @@
 use std::{collections::VecDeque, time::Duration};
 
 use api::{catalog::Text, rpc::mesh::RequestCounts};
-use topology::duration::millis;
+use primitives::duration::millis;
 
 use super::evidence::{ErrorSample, Observer, Reporter, SAMPLES_MAX};
 

@@ -5,7 +5,8 @@ use api::{
     gateway_mode::GatewayMode,
     rpc::path_check::{ADDRESSES_MAX, PathProbe, ServicePath},
 };
-use topology::{Datacenter, hash::rank};
+use primitives::hash::rank;
+use topology::Datacenter;
 
 use super::routes::PathRoute;
 use crate::{

@@ -24,16 +24,14 @@ use api::{
         signals::SignalRequest,
     },
 };
+use primitives::hash::{hash, short_hash};
 use state::{
     ApplyResult, LogCommand, WriteOp,
     caller_limits::{CallerLimit, ErrorMove, LimitChange, LimitKey, MoveStage},
     catalog::FoldedKey,
 };
 use tokio::time::Instant;
-use topology::{
-    Datacenter,
-    hash::{hash, short_hash},
-};
+use topology::Datacenter;
 
 use super::{
     error_moves::MoveNote,

@@ -15,6 +15,7 @@ use api::{
 };
 use bytes::Bytes;
 use flate2::{Compression, read::DeflateDecoder, write::DeflateEncoder};
+use primitives::{duration, msgpack};
 use serde::{Deserialize, Serialize};
 use state::{
     ReplicatedState,
@@ -24,7 +25,6 @@ use state::{
     watch::WatchTopic,
 };
 use tokio::time::{Instant, timeout_at};
-use topology::{duration, msgpack};
 
 /// Approximate size of a page of records: a few thousand nodes.
 pub const PAGE_LEN: usize = 1024 * 1024;

@@ -13,16 +13,17 @@ use std::{
 use api::rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest};
 use host::blocking::in_place;
 use lan_agent::servers::rpc_client::RpcClient;
+use primitives::{
+    series,
+    series::{Counter, Gauge},
+};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::ReplicatedState;
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep_until},
 };
-use topology::{
-    Datacenter, series,
-    series::{Counter, Gauge},
-};
+use topology::Datacenter;
 use tracing::{debug, info, warn};
 use uuid::{Builder, Uuid};
 use wan_federation::Federation;

@@ -7,7 +7,7 @@
 //! agents together use the instances by their weights.
 
 use api::catalog::WeightScale;
-use topology::hash::rank;
+use primitives::hash::rank;
 
 use super::PlacedInstance;
 

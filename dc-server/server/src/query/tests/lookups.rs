@@ -12,6 +12,7 @@ use api::{
     },
     rpc::{Answer, CatalogOp, CatalogRecord, CatalogVerb, Operation, RecordWrite, RpcError, TxnOp},
 };
+use primitives::msgpack;
 use proptest::prelude::*;
 use serde_json::json;
 use state::{
@@ -19,7 +20,6 @@ use state::{
     fixtures::catalog_commands,
     watch::{WatchRegistry, WatchTopic},
 };
-use topology::msgpack;
 
 use super::{
     super::{QueryEngine, head, topics},

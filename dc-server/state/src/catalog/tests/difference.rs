@@ -1,7 +1,7 @@
 //! Patching one version of a catalog results in another one.
 
+use primitives::msgpack;
 use proptest::prelude::*;
-use topology::msgpack;
 
 use super::{apply, check_invariants, part_lines, parts};
 use crate::{ChangeSet, ReplicatedState, WriteOp, catalog::Catalog, fixtures::catalog_commands};

@@ -6,7 +6,7 @@ use api::catalog::{
     CatalogNode, CatalogService, CheckStatus, Deregistration, DeregistrationTarget, HealthCheck,
     Registration, SERF_HEALTH,
 };
-use topology::msgpack;
+use primitives::msgpack;
 
 use super::{CatalogPart, apply};
 use crate::{

@@ -2,8 +2,9 @@
 
 use std::{borrow::Cow, time::Duration};
 
+use primitives::duration;
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, duration};
+use topology::Datacenter;
 
 use super::HEAD_LEN_MAX;
 use crate::error::{self, RpcError};

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::{BufMut, Bytes};
+use primitives::{deflate::inflate, msgpack};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use topology::{deflate::inflate, msgpack};
 
 use super::{encode_head, error_head::ErrorHead, split_head};
 use crate::rpc::{Answer, AnswerMeta, AnswerOutcome, RpcError};

@@ -54,7 +54,7 @@ fn a_remote_request_names_a_body_and_may_get_a_deflated_one() {
     assert_eq!(known_body(&encode_request(&read, now())), None);
 
     let reply = |len| {
-        let body = topology::deflate::deflate(&vec![7; len]);
+        let body = primitives::deflate::deflate(&vec![7; len]);
         decode_reply(encode_deflated_reply(&Answer::plain(body)))
     };
     assert!(reply(5 << 20) == Ok(Answer::plain(vec![7; 5 << 20])));

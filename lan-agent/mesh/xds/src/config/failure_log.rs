@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-topology::named_enum! {
+primitives::named_enum! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub enum FailureLog {
         /// TCP connections of which an attempt to reach an instance has failed.

@@ -163,7 +163,7 @@ fn hash_policy(policy: &HashInput) -> Option<HashPolicy> {
             let ttl = if cookie.session {
                 Some(Duration::ZERO)
             } else {
-                topology::duration::parse(&cookie.ttl).ok()
+                primitives::duration::parse(&cookie.ttl).ok()
             };
             let path = cookie.path.clone();
             hash.cookie = Some(HashCookie { name, ttl: ttl.map(duration), path });

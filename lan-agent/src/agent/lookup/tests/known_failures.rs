@@ -1,6 +1,6 @@
 //! Lookups without a leader leave out the instances that the agent knows to have failed.
 
-use topology::msgpack;
+use primitives::msgpack;
 
 use super::*;
 

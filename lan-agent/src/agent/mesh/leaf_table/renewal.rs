@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use api::{acl_record::Timestamp, catalog::Text, rpc::mesh::LeafGrant};
+use primitives::{backoff::Backoff, duration::millis};
 use serde::Deserialize;
-use topology::{backoff::Backoff, duration::millis};
 
 /// Earliest renewal, and the range of the jitter, in percent of the life.
 const RENEWAL_PERCENT: u64 = 25;

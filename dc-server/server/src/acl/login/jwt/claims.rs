@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use api::catalog::Text;
+use primitives::duration;
 use serde_json::Value;
 use time::OffsetDateTime;
-use topology::duration;
 
 use super::super::{VerifiedIdentity, identity::IdentityKind};
 

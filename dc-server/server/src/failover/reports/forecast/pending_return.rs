@@ -7,8 +7,9 @@
 
 use answers::forecast::PendingReturn;
 use api::failover_policy::{FailoverPolicy, InstanceCount, MinHealthy};
+use primitives::duration;
 use state::failovers::{ReturnPhase, StoredCeiling};
-use topology::{Datacenter, duration};
+use topology::Datacenter;
 
 use crate::failover::{
     decision::{

@@ -10,7 +10,7 @@ fn observer(name: &str, percent: u64, samples: usize) -> Observer {
     let sample = ErrorSample { requests: 100, errors: percent, began_ms: 5000, ended_ms: 0 };
     Observer {
         caller: (name != "api").then(|| name.into()),
-        reporter: Reporter::Token(topology::hash::short_hash(name.as_bytes())),
+        reporter: Reporter::Token(primitives::hash::short_hash(name.as_bytes())),
         is_current: true,
         samples: vec![sample; samples],
         open_sample: (samples == 0).then_some(ErrorSample {

@@ -7,6 +7,7 @@ use std::{
 
 use api::rpc::{Answer, Blocking, Consistency, Operation, RpcError, RpcRequest};
 use lan_agent::servers::rpc_client::RpcClient;
+use primitives::backoff::Backoff;
 use raft::{RaftError, ReadConsistency};
 use rand::{SeedableRng, rngs::SmallRng};
 use serde_json::Value;
@@ -15,7 +16,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep},
 };
-use topology::{Primary, backoff::Backoff};
+use topology::Primary;
 use tracing::{debug, info, warn};
 
 use super::{

@@ -73,7 +73,7 @@ fn describe(key: &ConfigKey, meaning: &str) -> String {
         DefaultValue::Empty => String::new(),
         DefaultValue::True => "true".to_owned(),
         DefaultValue::Integer(value) => value.to_string(),
-        DefaultValue::Time(value) => topology::duration::format(value),
+        DefaultValue::Time(value) => primitives::duration::format(value),
         DefaultValue::Text(value) => value.to_owned(),
     };
     let flag = key.command_line_flag().map(|flag| format!("-{}", flag.name)).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The page of metrics, from their declarations with `topology::series!`.
+//! The page of metrics, from their declarations with `primitives::series!`.
 //!
 //! It reads the source, because a running agent only shows the series that it has used.
 
@@ -12,7 +12,7 @@ const CRATES: [&str; 4] = ["certs", "dc-server", "lan-agent", "wan-federation"];
 fn page_has_every_metric() {
     let mut rows = BTreeMap::new();
     // The rest of `topology` only has an example of the macro.
-    let overflows = root().join("topology/src/overflow.rs");
+    let overflows = root().join("topology/primitives/src/overflow.rs");
     for path in CRATES.iter().flat_map(|dir| sources(&root().join(dir))).chain([overflows]) {
         let source = fs::read_to_string(path).unwrap();
         for rest in source.split("series! {\n").skip(1) {

@@ -6,9 +6,9 @@ use api::{
     acl::Authorizer,
     rpc::{Operation, RecordRead, RecordWrite, RequestId},
 };
+use primitives::msgpack;
 use proptest::prelude::*;
 use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, config_entries::ConfigEntry};
-use topology::msgpack;
 use uuid::Uuid;
 
 use super::*;

@@ -3,12 +3,13 @@
 
 use std::{fmt::Write, iter};
 
-use super::{MapLink, contents, links, most_common, truncated};
-use crate::{
+use topology::{
     link::LinkQuality,
     name::Datacenter,
     plan::{PlannedFailover, PlannedService, TopologyPlan},
 };
+
+use super::{MapLink, contents, links, most_common, truncated};
 
 /// Width of the terminal.
 const COLUMNS: usize = 80;

@@ -7,7 +7,7 @@ pub mod text;
 
 use std::collections::BTreeSet;
 
-use crate::{
+use topology::{
     link::LinkQuality,
     name::Datacenter,
     plan::{PlannedDatacenter, TopologyPlan},

@@ -5,12 +5,13 @@
 
 use std::fmt::Write;
 
+use topology::{link::LinkQuality, plan::TopologyPlan};
+
 use super::{
     MapLink, contents,
     layout::{CARD_HALF, SvgPoint, card_centres, extent, line_between_cards},
     links, most_common, truncated,
 };
-use crate::{link::LinkQuality, plan::TopologyPlan};
 
 const LINE_HEIGHT: f64 = 18.0;
 const TITLE_HEIGHT: f64 = 38.0;

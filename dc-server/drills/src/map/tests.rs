@@ -1,9 +1,9 @@
 //! Text and SVG output for several plans.
 
 use expect_test::{Expect, expect};
+use topology::plan::TopologyPlan;
 
 use super::{svg, text};
-use crate::plan::TopologyPlan;
 
 fn datacenters(count: usize) -> String {
     (1..=count)

@@ -5,12 +5,18 @@
 //! last. If the target is confirmed again within [`PAUSE_MAX`], it gets back the ceiling that it had before. Usually that is
 //! none, so its lookups return at once and need no operator. Instances that have failed meanwhile count as any other failure.
 //!
+//! If the lease of the callers' own target has expired, the pause lasts up to [`LEASE_PAUSE_MAX`]. Only the program that
+//! reports the instances was away, so its return must not leave local callers in another datacenter.
+//!
 //! The lookups of a target that keeps flapping return by the usual rules. They also do under
 //! a leader that was elected during the pause.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use api::{catalog::Text, failover_policy::FailoverPolicy};
+use api::{
+    catalog::{Text, Unconfirmed},
+    failover_policy::FailoverPolicy,
+};
 use state::failovers::StoredCeiling;
 
 use crate::failover::{
@@ -22,6 +28,8 @@ use crate::failover::{
 const RESTORES_MAX: u8 = 2;
 const FLAPPING_TIME: Duration = Duration::from_secs(60);
 
+const LEASE_PAUSE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct PausedTargets {
     /// The targets whose ceilings may have fallen for a pause only.
@@ -32,6 +40,7 @@ pub(super) struct PausedTargets {
 
 #[derive(Debug, Clone)]
 struct Pause {
+    start: Duration,
     end: Duration,
     before: Option<StoredCeiling>,
 }
@@ -81,8 +90,15 @@ impl PausedTargets {
             let is_unconfirmed = candidate.status.evidence == Evidence::Missing;
             let end = outage_end(candidate).or(is_unconfirmed.then_some(now + PAUSE_MAX));
             if let Some(end) = end.filter(|_| falls) {
-                let pause = || Pause { end, before: candidate.stored.clone() };
+                let pause = || Pause { start: now, end, before: candidate.stored.clone() };
                 self.pauses.entry(candidate.name.clone()).or_insert_with(pause);
+            }
+
+            // The pause may have begun under another mark, and its ceiling need not fall again.
+            if has_expired_local_lease(candidate)
+                && let Some(pause) = self.pauses.get_mut(&candidate.name)
+            {
+                pause.end = pause.start + LEASE_PAUSE_MAX;
             }
         }
     }
@@ -101,6 +117,10 @@ fn is_interrupted(policy: &FailoverPolicy, Candidate { status, .. }: &Candidate)
         Evidence::Awaited => true,
     };
     !status.reachable || status.is_degraded || lacks_evidence
+}
+
+fn has_expired_local_lease(Candidate { target, status, .. }: &Candidate) -> bool {
+    target.dc.is_none() && status.count.unconfirmed_by == Some(Unconfirmed::LeaseExpired)
 }
 
 #[cfg(test)]
@@ -147,6 +167,37 @@ mod tests {
             !once(TargetStatus { reachable: true, ..unreachable }, 1),
             "its instances have failed"
         );
+    }
+
+    #[test]
+    fn only_local_callers_wait_a_day_for_an_expired_lease() {
+        use Unconfirmed::{AgentMissing, LeaseExpired, Restarted};
+
+        // The marks follow each other within seconds, and the ceiling falls to 0 with the first one.
+        let is_restored_after = |is_local: bool, marks: &[Unconfirmed], hours: u64| {
+            let policy = FailoverPolicy::default();
+            let mut target = candidate(1, unconfirmed());
+            target.target.dc.take_if(|_| is_local);
+            let stored = StoredCeiling { target: target.name.clone(), ..Default::default() };
+            let mut paused = PausedTargets::default();
+            for (second, mark) in (0..).zip(marks) {
+                target.status.count.unconfirmed_by = Some(*mark);
+                let now = Duration::from_secs(second);
+                let next = std::slice::from_ref(&stored);
+                paused.note(&policy, std::slice::from_ref(&target), next, |_| Some(PAUSE_MAX), now);
+                target.status = target.status.with_stored(Some(&stored));
+                target.stored = Some(stored.clone());
+            }
+
+            target.status = TargetStatus { reachable: true, ..Default::default() };
+            paused.restore(&policy, &mut [target], Duration::from_secs(hours * 3600))
+        };
+
+        assert!(is_restored_after(true, &[LeaseExpired], 23));
+        assert!(is_restored_after(true, &[Restarted, LeaseExpired], 23));
+        assert!(!is_restored_after(true, &[LeaseExpired, LeaseExpired], 24));
+        assert!(!is_restored_after(true, &[AgentMissing], 1));
+        assert!(!is_restored_after(false, &[LeaseExpired], 1));
     }
 
     #[test]

@@ -319,6 +319,9 @@ pub struct UnconfirmedInstances {
     /// Whether the callers get these instances now, because there are no others.
     #[serde(default)]
     pub last_resort: bool,
+    /// Whether the instances are unconfirmed because their lease has expired.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lease_expired: bool,
     /// What is unconfirmed, and why.
     #[serde(default)]
     pub text: String,

@@ -398,14 +398,14 @@ fn accept(
     reason: Option<&str>,
     now_ms: u64,
 ) -> Result<DatacenterDrain, String> {
-    use ReadinessRule::{Capacity, Dependency, Errors, Majority, Nowhere, Path};
+    use ReadinessRule::{Capacity, Dependency, Errors, Majority, Nowhere, Path, Unconfirmed};
     let finding = finding.to_lowercase();
-    let (Nowhere | Capacity | Path | Errors | Dependency | Majority, Some(_)) =
+    let (Nowhere | Capacity | Path | Errors | Unconfirmed | Dependency | Majority, Some(_)) =
         parse_finding(&finding)?
     else {
         return Err(
             "name a finding as nowhere:SERVICE, capacity:SERVICE, path:SERVICE, errors:SERVICE, \
-                    dependency:KIND or majority:DATACENTER"
+                    unconfirmed:SERVICE, dependency:KIND or majority:DATACENTER"
                 .to_owned(),
         );
     };

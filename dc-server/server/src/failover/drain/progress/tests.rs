@@ -200,3 +200,9 @@ fn accepted_findings_need_a_reason_and_outlast_drains() {
     assert_eq!(started.accepted[0].finding, "nowhere:batch");
     assert_eq!(accept(Some(&started), "nowhere:batch", None).unwrap().accepted, []);
 }
+
+#[test]
+fn unconfirmed_instances_of_a_service_can_be_accepted() {
+    assert!(accept(drain(), "unconfirmed:web", Some("no callers"), 0).is_ok());
+    assert!(accept(drain(), "unconfirmed", Some("no callers"), 0).is_err());
+}

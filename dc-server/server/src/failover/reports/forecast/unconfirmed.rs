@@ -1,6 +1,7 @@
 //! Tells operators which instances of a decision are unconfirmed, and why.
 
 use answers::forecast::UnconfirmedInstances;
+use api::catalog::Unconfirmed;
 
 use crate::failover::{
     decision::{Decision, candidate::Candidate, ceiling::Evidence},
@@ -54,6 +55,10 @@ fn list(
             (MirrorState::Current, None) => (all, "a mesh gateway is unconfirmed".to_owned()),
         };
 
+        let is_current = health.accepts_requests() && view.mirror_state(dc) == MirrorState::Current;
+        let lease_expired =
+            is_current && status.count.unconfirmed_by == Some(Unconfirmed::LeaseExpired);
+
         let subject = if instances == 1 { "instance" } else { "instances" };
         let verb = if instances == 1 { "is" } else { "are" };
         let effect = if last_resort { ", and the last resort" } else { "" };
@@ -62,6 +67,7 @@ fn list(
             service: target.service.clone(),
             instances,
             last_resort,
+            lease_expired,
             text: format!("{instances} {subject} in {dc} {verb} unconfirmed ({reason}){effect}"),
         })
     };
@@ -70,8 +76,6 @@ fn list(
 
 #[cfg(test)]
 mod tests {
-    use api::catalog::Unconfirmed;
-
     use super::*;
     use crate::failover::{
         decision::decide,

@@ -251,6 +251,27 @@ fn a_resolver_that_leads_nowhere_else_forbids_a_drain() {
 }
 
 #[test]
+fn an_expired_lease_in_the_drained_datacenter_forbids_its_drain() {
+    use api::catalog::Unconfirmed::{AgentMissing, LeaseExpired};
+
+    let marked = |mark| {
+        let mut federation = Federation::new([2, 2]);
+        federation.federation.mark(2, ("web", "a"), 2, mark);
+        federation
+    };
+    assert_eq!(marked(AgentMissing).objections(), []);
+
+    let mut federation = marked(LeaseExpired);
+    assert_eq!(federation.objections(), [ReadinessRule::Unconfirmed]);
+    assert_eq!(federation.readiness().0, Readiness::Yes);
+    assert_eq!(federation.evaluate(|facts| objections(facts, &["db".to_owned()])), []);
+
+    let finding = "unconfirmed:web".into();
+    federation.accepted.push(AcceptedFinding { finding, reason: "x".into() });
+    assert_eq!(federation.objections(), []);
+}
+
+#[test]
 fn unconfirmed_instances_never_justify_a_yes() {
     let answer = |instances: [usize; 3], marked: &[usize]| {
         let mut federation = Federation::new(instances);

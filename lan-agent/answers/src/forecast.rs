@@ -146,6 +146,9 @@ pub struct Answers {
     /// proxies, or if it has a router or a splitter.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub proxies: bool,
+    /// Whether these callers use a prepared query that leads to the service.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub queried: bool,
     /// The shares of the last hour. Only with `service` and without `lose`, for a service with a policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<ShareHistory>,

@@ -6,6 +6,8 @@ use api::{
     catalog::{CatalogService, CheckStatus, HealthCheck, Registration},
     config_entry::ConfigEntryDefinition,
     failover_policy::FailoverPolicy,
+    gateway_mode::GatewayMode,
+    prepared_query::PreparedQueryDefinition,
 };
 use serde_json::{Value, json};
 use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, sizes::InstanceFilter};
@@ -121,6 +123,18 @@ impl TestFederation {
         let definition = ConfigEntryDefinition::from_json(entry).unwrap();
         let op = WriteOp::ConfigSet { definition, cas: None };
         self.states.iter_mut().for_each(|state| apply(state, &op));
+    }
+
+    /// Adds a prepared query to all datacenters that is named after its service, and fails over to the nearest one.
+    pub(super) fn query(&mut self, name: &str) -> FailoverSubject {
+        let service = json!({ "Service": name, "Failover": { "NearestN": 1 } });
+        let text = json!({ "Name": name, "Service": service }).to_string();
+        let definition = Some(Box::new(PreparedQueryDefinition::parse(&text, true).unwrap()));
+        let op = WriteOp::QuerySet { id: format!("id-{name}").into(), definition, new: true };
+        self.states.iter_mut().for_each(|state| apply(state, &op));
+
+        let gateway = GatewayMode::None;
+        FailoverSubject::Query { name: name.into(), segment: "".into(), connect: false, gateway }
     }
 
     /// Returns the view of each datacenter.

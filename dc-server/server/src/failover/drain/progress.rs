@@ -36,8 +36,8 @@ const EXPIRES_MAX: Duration = Duration::from_secs(EXPIRES_HOURS_MAX * 60 * 60);
 pub struct DrainFacts {
     /// Whether the drained datacenter is reachable and has a leader, so that lookups can return to it.
     pub is_healthy: bool,
-    /// Whether the last forecast confirms that the drained services have enough healthy instances for a
-    /// return.
+    /// Whether the last forecast confirms that the drained datacenter has enough healthy instances for a
+    /// return ([`super::remaining::instances_obstacle`]).
     pub has_instances: bool,
     /// Whether the drained datacenter is marked as lost.
     pub is_lost: bool,

@@ -1,7 +1,10 @@
 //! What a drained datacenter still answers, and what keeps its lookups from returning. Pure functions of
 //! the forecasts of all datacenters, for the status and for the coordinator.
 
-use answers::{drain::RemainingLookup, forecast::FailoverReport};
+use answers::{
+    drain::RemainingLookup,
+    forecast::{FailoverReport, ServiceReport},
+};
 use topology::{Datacenter, drain::DatacenterDrain};
 use wan_federation::{DatacenterHealth, health::Degradation};
 
@@ -105,23 +108,46 @@ pub fn health_obstacle(dc: &Datacenter, health: DatacenterHealth) -> Option<Stri
     }
 }
 
-/// Returns why lookups cannot return to a drained datacenter yet: one of the drain's services has
-/// too few healthy instances there, or the datacenter does not answer. `None` if neither is the
-/// case; `health_obstacle` checks the health of the datacenter.
+/// Returns why lookups cannot return to a drained datacenter yet: it lacks healthy instances, or does not
+/// answer. `None` if neither is the case; `health_obstacle` checks the health of the datacenter.
+///
+/// The stored ceiling of an incomplete service already keeps its lookups away. So the return only waits if more
+/// than half of the drain's services in the datacenter are incomplete, which means that it is not up yet, or for an
+/// incomplete service that a prepared query leads to, because queries have no stored ceilings.
 pub fn instances_obstacle(drain: &DatacenterDrain, report: &FailoverReport) -> Option<String> {
     let dc = &drain.datacenter;
-    let incomplete = report.callers().find(|(service, caller)| {
-        let pending = caller.answers.pending_return.as_ref();
-        drain.selects(service)
-            && !is_internal_service(service)
-            && pending.is_some_and(|pending| pending.incomplete.contains(dc))
-    });
+    let drained = report
+        .services
+        .iter()
+        .filter(|report| drain.selects(&report.service) && !is_internal_service(&report.service));
+    let (incomplete, others): (Vec<&ServiceReport>, Vec<&ServiceReport>) =
+        drained.partition(|service| is_incomplete(service, dc));
+    let complete = others.iter().filter(|service| has_target_in(service, dc)).count();
 
-    let incomplete = incomplete.map(|(service, _)| service);
+    let is_starting = incomplete.len() > complete;
+    let awaited = incomplete
+        .iter()
+        .find(|service| is_starting || service.all_lookups().any(|caller| caller.answers.queried));
+
     let shortage =
-        incomplete.map(|service| format!("{service} has too few healthy instances in {dc}"));
+        awaited.map(|report| format!("{} has too few healthy instances in {dc}", report.service));
     shortage.or_else(|| {
         report.missing().any(|missing| missing == dc).then(|| format!("{dc} does not answer"))
+    })
+}
+
+/// Returns whether lookups of a service have left `dc`, and its instances there are too few for their return.
+fn is_incomplete(service: &ServiceReport, dc: &Datacenter) -> bool {
+    let mut pending =
+        service.all_lookups().filter_map(|caller| caller.answers.pending_return.as_ref());
+    pending.any(|pending| pending.incomplete.contains(dc))
+}
+
+/// Returns whether `dc` answers lookups of a service, or has a normal size for it.
+fn has_target_in(service: &ServiceReport, dc: &Datacenter) -> bool {
+    service.all_lookups().any(|caller| {
+        caller.answers.uses(dc.as_str())
+            || caller.answers.sizes.iter().any(|size| size.datacenter == *dc)
     })
 }
 
@@ -159,6 +185,38 @@ mod tests {
         assert!(is_drained(&DatacenterDrain::new(dc(2)), &[], &report));
         report.disconnected = vec![dc(2)];
         assert!(!is_drained(&DatacenterDrain::new(dc(2)), &[], &report));
+    }
+
+    /// dc2 runs `api`, `db`, `mail` and `web`, and only dc1 runs `batch`. The callers in dc2 execute the `queries`, which are
+    /// named after their services.
+    fn obstacle(incomplete: &[&str], queries: &[&str]) -> Option<String> {
+        let mut federation = TestFederation::new(2);
+        federation.register(1, "batch", "a", 2, 0);
+        for service in ["api", "db", "mail", "web"] {
+            federation.register(1, service, "a", 2, 0);
+            federation.register(2, service, "a", 2, 0);
+        }
+        let used = Vec::from_iter(queries.iter().map(|service| federation.query(service)));
+
+        let view = federation.views()[1].assume_drained(&[dc(2)]);
+        let mut caller = forecast(&view, None, &used, &[dc(2)]).unwrap();
+        assert!(caller.lookups.is_empty(), "the queries go where their whole services go");
+        for row in caller.services.iter_mut().filter(|row| incomplete.contains(&&*row.service)) {
+            row.answers.pending_return =
+                Some(PendingReturn { text: String::new(), incomplete: vec![dc(2)] });
+        }
+
+        let report = report(&[dc(2)], 2.0, &[caller], &AvailableWeights::new(), Vec::new());
+        instances_obstacle(&DatacenterDrain::new(dc(2)), &report)
+    }
+
+    #[test]
+    fn a_return_only_waits_for_most_services_or_for_a_prepared_query() {
+        let waits_for = |service| Some(format!("{service} has too few healthy instances in dc2"));
+        assert_eq!(obstacle(&["db", "web"], &[]), None);
+        assert_eq!(obstacle(&["db", "mail", "web"], &[]), waits_for("db"));
+        assert_eq!(obstacle(&["db", "web"], &["api"]), None);
+        assert_eq!(obstacle(&["db", "web"], &["web"]), waits_for("web"));
     }
 
     #[test]

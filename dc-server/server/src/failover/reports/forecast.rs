@@ -74,7 +74,7 @@ pub fn forecast(
     let views = Views { now: view, changed, lists_all_sizes: service.is_some() };
 
     let names = service.map_or_else(|| view.service_names(), |name| BTreeSet::from([name.clone()]));
-    let mut services = BTreeMap::new();
+    let mut services: BTreeMap<String, ServiceForecast> = BTreeMap::new();
     for name in &names {
         let forecast = views.whole_service(name)?;
         if forecast.has_instances() {
@@ -92,7 +92,13 @@ pub fn forecast(
 
         // The query or the subset may have been deleted.
         let Ok(Some(mut lookup)) = views.subject(subject) else { continue };
-        let whole = services.get(&lookup.service.to_lowercase());
+        let key = lookup.service.to_lowercase();
+        // A query is not listed if the forecast of its whole service holds for it.
+        if let Some(whole) = services.get_mut(&key) {
+            whole.answers.queried |= lookup.answers.queried;
+        }
+
+        let whole = services.get(&key);
         let is_wanted = service.is_none_or(|wanted| is_same_name(wanted, &lookup.service));
         if is_wanted && whole.is_none_or(|whole| differs(subject, &lookup.answers, &whole.answers))
         {
@@ -311,6 +317,7 @@ impl Views<'_> {
                 reason,
             }),
             proxies: true,
+            queried: false,
             history: None,
         })
     }
@@ -368,6 +375,7 @@ impl Views<'_> {
             then,
             drained,
             proxies: subject.is_connect(),
+            queried: decision.query.is_some(),
             history: None,
         };
 

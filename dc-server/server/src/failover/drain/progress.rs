@@ -79,7 +79,10 @@ pub fn next(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<
 /// Asserts what holds for each change by the coordinator. `before` may come from another datacenter, so nothing is
 /// assumed about it.
 fn assert_step(before: &DatacenterDrain, next: &DatacenterDrain, facts: &DrainFacts) {
-    debug_assert!(next.supersedes(before), "a step supersedes the drain that it continues");
+    debug_assert!(
+        next.supersedes(before) || before.version == u64::MAX,
+        "a step supersedes the drain that it continues"
+    );
     debug_assert!(next.is_active() || next.share == 0, "a drain only ends with a share of 0");
 
     let is_returning = before.state == DrainState::Returning;
@@ -131,7 +134,7 @@ fn advance(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> Option<D
 
     // The last step may have been taken by a datacenter with a fast clock. The absolute difference keeps such
     // a time in the future from delaying the next step for long.
-    let interval_ms = drain.over_ms * u64::from(STEP_PERCENT) / 100;
+    let interval_ms = drain.over_ms.saturating_mul(u64::from(STEP_PERCENT)) / 100;
     let is_due = now_ms.abs_diff(drain.stepped_ms) >= interval_ms;
 
     match drain.state {
@@ -178,7 +181,8 @@ fn step(drain: &DatacenterDrain, facts: &DrainFacts, now_ms: u64) -> DatacenterD
         return DatacenterDrain { paused: reason.clone(), ..next };
     }
 
-    let share = if drain.over_ms == 0 { 100 } else { (drain.share + STEP_PERCENT).min(100) };
+    let share =
+        if drain.over_ms == 0 { 100 } else { drain.share.saturating_add(STEP_PERCENT).min(100) };
     let state = if share == 100 { DrainState::Drained } else { DrainState::Draining };
     DatacenterDrain { state, share, ..next }
 }
@@ -256,7 +260,10 @@ pub fn apply(
     let known = known.cloned().unwrap_or_else(|| DatacenterDrain::new(dc.clone()));
     let next = apply_to(known.clone(), change, by, catalog_index, now_ms)?;
 
-    debug_assert!(next.supersedes(&known), "a request supersedes the drain that it changes");
+    debug_assert!(
+        next.supersedes(&known) || known.version == u64::MAX,
+        "a request supersedes the drain that it changes"
+    );
     debug_assert!(next.share <= known.share, "only the steps of the coordinator raise the share");
     Ok(next)
 }
@@ -458,7 +465,7 @@ pub fn check_expiry(expires: Option<Duration>) -> Result<(), String> {
 /// Returns a copy of the drain with the next version and `now_ms` as the time of its last step. The copy is
 /// not paused: a caller that wants to keep a pause sets it again.
 fn stepped(drain: &DatacenterDrain, now_ms: u64) -> DatacenterDrain {
-    let version = drain.version + 1;
+    let version = drain.version.saturating_add(1);
     let paused = String::new();
     let paused_by_rule = false;
     DatacenterDrain { version, stepped_ms: now_ms, paused, paused_by_rule, ..drain.clone() }
@@ -497,7 +504,7 @@ fn end_practice(
 /// `version`. A step only adds 1, so the request supersedes steps that another datacenter takes meanwhile,
 /// even if clocks differ.
 fn later(version: u64, now_ms: u64) -> u64 {
-    now_ms.max(version + 1000)
+    now_ms.max(version.saturating_add(1000))
 }
 
 impl DrainFacts {

@@ -206,3 +206,12 @@ fn unconfirmed_instances_of_a_service_can_be_accepted() {
     assert!(accept(drain(), "unconfirmed:web", Some("no callers"), 0).is_ok());
     assert!(accept(drain(), "unconfirmed", Some("no callers"), 0).is_err());
 }
+
+#[test]
+fn the_numbers_of_a_drain_from_a_peer_do_not_overflow() {
+    let received =
+        DatacenterDrain { version: u64::MAX, share: u8::MAX, over_ms: u64::MAX, ..drain() };
+    let after_step = next(&received, &healthy(), MINUTE).unwrap();
+    assert_eq!((after_step.version, after_step.share), (u64::MAX, 100));
+    assert!(apply(&dc(), Some(&received), &DrainChange::Resume, "a1.dc1", MINUTE).is_ok());
+}

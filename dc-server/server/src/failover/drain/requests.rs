@@ -174,7 +174,7 @@ impl DrainRequests {
 
     /// Starts the practice that `PracticeSchedule::next` has returned. If there is an objection or an unknown
     /// health check, stores the outcome `NotStarted` instead, which delays the next attempt, and returns
-    /// `Ok`.
+    /// `Ok`. Does nothing if a drain or a practice has begun meanwhile.
     pub(super) async fn start_scheduled_practice(
         &self,
         dc: Datacenter,
@@ -191,7 +191,12 @@ impl DrainRequests {
             Err(error) => return Err(error),
         };
 
+        // An operator may have started a drain or a practice while the objections were gathered.
         let state = self.context.raft.view().load();
+        if state.drains().all().any(DatacenterDrain::is_active) {
+            return Ok(());
+        }
+
         let now_ms = self.context.unix_time_ms();
         let change = DrainChange::Start(options);
         let known = state.drains().get(&dc);

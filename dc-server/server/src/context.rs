@@ -160,8 +160,7 @@ impl Context {
 }
 
 pub(crate) fn json(value: &impl Serialize) -> Answer {
-    // Serializing text, numbers and lists of them into memory cannot fail.
-    Answer::plain(serde_json::to_vec(value).unwrap_or_default())
+    Answer::plain(serde_json::to_vec(value).expect("text, numbers and lists can always be encoded"))
 }
 
 /// Reads the JSON in the answer of another server.

@@ -267,9 +267,7 @@ fn with_indexes(
 }
 
 fn to_bytes(value: &impl Serialize) -> Bytes {
-    let text = serde_json::to_vec(value);
-    assert!(text.is_ok(), "maps with text keys can always be encoded: {text:?}");
-    text.unwrap_or_default().into()
+    serde_json::to_vec(value).expect("maps with text keys can always be encoded").into()
 }
 
 #[cfg(test)]

@@ -17,9 +17,9 @@ use wan_federation::{Federation, Matrix};
 
 /// Returns the coordinates of all members of the WAN pool; an empty list without a WAN.
 pub(crate) fn answer(home: &Datacenter, federation: Option<&Federation>) -> Answer {
-    let areas = federation.map(|it| areas(home, &it.members(), &it.matrix())).unwrap_or_default();
-    // Serialising text and numbers into memory can't fail.
-    Answer::plain(serde_json::to_vec(&areas).unwrap_or_default())
+    let areas =
+        federation.map(|wan| areas(home, &wan.members(), &wan.matrix())).unwrap_or_default();
+    Answer::plain(serde_json::to_vec(&areas).expect("text and numbers can always be encoded"))
 }
 
 fn areas(home: &Datacenter, members: &[PoolMember], matrix: &Matrix) -> Vec<DatacenterCoordinates> {

@@ -258,6 +258,10 @@ impl Mirror {
         let micros = u64::try_from(as_of.as_micros()).unwrap_or(u64::MAX - 1) + 1;
         self.as_of_us.fetch_max(micros, Ordering::Relaxed);
         self.has_leader.store(has_leader, Ordering::Relaxed);
+        debug_assert!(
+            self.keys_as_of_us.load(Ordering::Relaxed) <= self.as_of_us.load(Ordering::Relaxed),
+            "the keys from before a rebuild are never newer than the catalog"
+        );
     }
 }
 

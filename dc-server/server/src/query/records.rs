@@ -95,7 +95,5 @@ fn value<T>(record: &IndexedRecord<T>) -> &T {
 }
 
 pub(super) fn write(rows: &impl Serialize) -> Bytes {
-    let written = msgpack::encode(rows);
-    assert!(written.is_ok(), "serialising into memory cannot fail: {written:?}");
-    written.unwrap_or_default().into()
+    msgpack::encode(rows).expect("serialising into memory cannot fail").into()
 }

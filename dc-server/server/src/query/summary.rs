@@ -43,7 +43,5 @@ pub(super) fn services<'a>(
         }
     }
     let list: Vec<ServiceSummary> = services.into_values().collect();
-    let text = serde_json::to_vec(&list);
-    assert!(text.is_ok(), "lists of text and numbers can always be encoded: {text:?}");
-    text.unwrap_or_default().into()
+    serde_json::to_vec(&list).expect("lists of text and numbers can always be encoded").into()
 }

@@ -156,17 +156,14 @@ impl ReplicationBatch {
     }
 
     pub fn encode(&self) -> Bytes {
-        let encoded = msgpack::encode(self);
-        assert!(encoded.is_ok(), "maps of text and numbers can always be encoded: {encoded:?}");
-        let plain = encoded.unwrap_or_default();
-        if plain.len() >= DEFLATE_LEN_MIN {
-            let mut encoder = DeflateEncoder::new(vec![DEFLATED], Compression::fast());
-            let deflated = encoder.write_all(&plain).and_then(|()| encoder.finish());
-            if let Ok(deflated) = deflated {
-                return deflated.into();
-            }
+        let plain = msgpack::encode(self).expect("maps of text and numbers can always be encoded");
+        if plain.len() < DEFLATE_LEN_MIN {
+            return [&[PLAIN], &*plain].concat().into();
         }
-        [&[PLAIN], &*plain].concat().into()
+
+        let mut encoder = DeflateEncoder::new(vec![DEFLATED], Compression::fast());
+        let deflated = encoder.write_all(&plain).and_then(|()| encoder.finish());
+        deflated.expect("compressing into memory cannot fail").into()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchDecodeError> {

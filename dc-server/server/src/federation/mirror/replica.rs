@@ -141,6 +141,7 @@ impl Replica {
     pub fn roll_back(&mut self) {
         self.pending = None;
         (self.needs_full_copy, self.rolled_back) = (true, true);
+        self.assert_invariants();
     }
 
     /// Returns whether the next response may wait for changes: all earlier ones were applied.
@@ -161,7 +162,27 @@ impl Replica {
             self.pending = None;
             self.needs_full_copy = true;
         }
+
+        self.assert_invariants();
+        debug_assert!(
+            !matches!(outcome, Ok(BatchOutcome::Complete { .. } | BatchOutcome::Unchanged { .. }))
+                || (self.pending.is_none() && !self.needs_full_copy),
+            "a state is only reported as current when no page and no full copy is missing"
+        );
         outcome
+    }
+
+    fn assert_invariants(&self) {
+        debug_assert!(
+            self.needs_full_copy || !self.rolled_back,
+            "only a full copy ends a rollback"
+        );
+        debug_assert!(
+            self.pending.as_ref().is_none_or(|update| {
+                update.page.is_some() || update.base.version() == update.state.catalog.version()
+            }),
+            "an update that only lacks keys asks for the changes since its own catalog"
+        );
     }
 
     fn try_apply(

@@ -366,6 +366,10 @@ impl MirrorTask {
             self.mirror.may_be_ahead.store(self.rebuild.is_some(), Ordering::Relaxed);
         }
         self.mirror.confirm(as_of, has_leader);
+        debug_assert!(
+            self.rebuild.is_some() || self.mirror.keys_as_of_us.load(Ordering::Relaxed) == 0,
+            "keys only have an age of their own during a rebuild"
+        );
     }
 
     /// Publishes the replica together with what it lacks of the previous state, or ends that if it lacks little.

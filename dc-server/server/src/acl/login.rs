@@ -28,6 +28,7 @@ use std::collections::BTreeMap;
 use api::{
     acl::Secret,
     acl_record::fields,
+    error_text::UNKNOWN_TOKEN,
     json_record::{FieldType, ObjectSchema},
     rpc::{RpcError, acl::AclKind},
 };
@@ -86,7 +87,7 @@ pub async fn login(body: &str, cx: LoginContext<'_>) -> Result<Value, RpcError> 
     let request = LoginRequest::parse(body)?;
     let method = acl.auth_method(&request.auth_method).ok_or_else(|| {
         let name = &request.auth_method;
-        RpcError::Denied(format!("ACL not found: auth method {name:?} not found"))
+        RpcError::Denied(format!("{UNKNOWN_TOKEN}: auth method {name:?} not found"))
     })?;
     let method = AuthMethod::parse(&Value::Object(method.0.clone()))?;
     let identity = verify(&method, &request.bearer_token, now, key_sets, deadline).await?;

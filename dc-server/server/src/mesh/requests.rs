@@ -11,6 +11,7 @@ use api::{
     acl_record::Timestamp,
     catalog::Text,
     config_entry::{INGRESS_GATEWAY, SERVICE_INTENTIONS},
+    error_text::MESH_DISABLED,
     go_json,
     intention::{WILDCARD, entry::ServiceIntentions},
     intention_change::IntentionChange,
@@ -184,7 +185,7 @@ impl MeshRequests {
     fn require_mesh(&self) -> Result<(), RpcError> {
         match self.config.activation {
             MeshActivation::Never => Err(RpcError::Failed(format!(
-                "Connect must be enabled in order to use this endpoint: the servers of {} have \
+                "{MESH_DISABLED} in order to use this endpoint: the servers of {} have \
                  connect.enabled = false",
                 &self.context.home
             ))),

@@ -2,6 +2,7 @@
 
 use api::{
     acl_record::{AclDefinition, LoginRecord, fields},
+    error_text::ALREADY_EXISTS,
     rpc::{
         RpcError,
         acl::{AclKind, AclWrite},
@@ -30,7 +31,7 @@ pub(super) fn prepare_auth_method(
     let method = AuthMethod::parse(&record)?;
     check_name("Auth Method", &method.name, NAME_LEN_MAX)?;
     if existing.is_none() && cx.acl.get(AclKind::AuthMethod, &method.name).is_some() {
-        let text = format!("Invalid Auth Method: {:?} already exists", method.name);
+        let text = format!("Invalid Auth Method: {:?} {ALREADY_EXISTS}", method.name);
         return Err(RpcError::Bad(text));
     }
     // A former primary keeps its auth methods, and must be able to replace their keys.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::{
     acl_record::{self, AclDefinition, Policy, Role, fields, rules},
+    error_text::ALREADY_EXISTS,
     json_record::ObjectSchema,
     rpc::{RpcError, acl::AclWrite},
 };
@@ -82,7 +83,7 @@ fn check_is_free(
     match cx.acl.namesake(&definition) {
         None => Ok(definition),
         Some(name) => {
-            Err(RpcError::Bad(format!("Invalid {what} with Name {name:?} already exists")))
+            Err(RpcError::Bad(format!("Invalid {what} with Name {name:?} {ALREADY_EXISTS}")))
         }
     }
 }

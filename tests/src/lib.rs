@@ -14,7 +14,7 @@
 //! - [`harness`] runs real processes.
 //! - [`browser`] controls Chromium.
 //! - [`sample_report`] generates drill reports for testing the report pages.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
+#![allow(clippy::unwrap_used, reason = "tests panic on errors")]
 
 pub mod browser;
 pub mod credentials;

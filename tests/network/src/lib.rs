@@ -9,7 +9,6 @@
 //! A [`Link`] describes the faults of one direction between two hosts, and [`Links`] applies them to each packet.
 //! Simulations of state machines use [`Links`] directly. Simulations of tasks use the sockets of a
 //! [`SimulatedNetwork`], on a runtime with a paused clock.
-#![allow(clippy::expect_used, reason = "tests panic on errors")]
 
 mod clock;
 mod event_queue;

@@ -5,8 +5,6 @@
 //! `--seconds` applies to each target. An input that causes a panic is saved to the target's
 //! corpus.
 
-#![allow(clippy::expect_used, reason = "tests panic on errors")]
-
 use std::{
     env, fs,
     io::{self, Write},

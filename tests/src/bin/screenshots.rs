@@ -1,11 +1,7 @@
 //! Takes the screenshots in `docs/images`: `make screenshots`.
 //!
 //! They show a federation of three datacenters that has just lost one.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "it stops at the first error, like a test"
-)]
+#![allow(clippy::unwrap_used, reason = "it stops at the first error, like a test")]
 
 use std::{env, fs, path::PathBuf};
 

@@ -2,7 +2,7 @@
 //! other datacenters, the files for Docker Compose, and a drill that loses a datacenter.
 //!
 //! These tests need no root, no network and no other program. The rest of the tests with processes are in `processes`.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
+#![allow(clippy::unwrap_used, reason = "tests panic on errors")]
 
 mod commands;
 mod compose;

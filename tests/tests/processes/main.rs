@@ -3,7 +3,7 @@
 //!
 //! Each test has its own loopback addresses, directories and certificates, and removes them; see
 //! `tests::harness`. `make test-all` runs them with nextest, which runs the heavy ones alone.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
+#![allow(clippy::unwrap_used, reason = "tests panic on errors")]
 
 mod acl;
 mod agent;

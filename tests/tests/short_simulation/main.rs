@@ -1,5 +1,5 @@
 //! The simulations that take seconds, which `make test` runs. The others are in `simulation`.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
+#![allow(clippy::unwrap_used, reason = "tests panic on errors")]
 
 mod agents;
 mod frozen_servers;

@@ -3,7 +3,7 @@
 //! A failing test prints the command that repeats its seed.
 //! See `simulated_network`, `tests::gossip_simulation`, `tests::simulated_federation` and
 //! `tests::simulated_cluster`.
-#![allow(clippy::unwrap_used, clippy::expect_used, reason = "tests panic on errors")]
+#![allow(clippy::unwrap_used, reason = "tests panic on errors")]
 
 mod clients;
 mod cold_starts;

@@ -133,7 +133,7 @@ impl SampleReport {
                     of: of.clone(),
                     from_seconds,
                     to_seconds,
-                    health: health.to_owned(),
+                    health: health.into(),
                 });
                 from_seconds = to_seconds;
             };

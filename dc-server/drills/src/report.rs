@@ -20,6 +20,7 @@ mod verdict;
 
 use std::collections::BTreeMap;
 
+use answers::{OpenEnum, status::Health};
 use serde::{Deserialize, Serialize};
 
 pub use self::verdict::{LimitResult, Measurement, Verdict};
@@ -180,8 +181,7 @@ pub struct HealthSpan {
     pub of: String,
     pub from_seconds: f64,
     pub to_seconds: f64,
-    /// `healthy`, `lagging`, `slow`, `lossy`, `leaderless`, `one-way`, `partial`, `unseen`, `lost` or `left`.
-    pub health: String,
+    pub health: OpenEnum<Health>,
 }
 
 /// Results of one kind of request to a datacenter, per second. All lists have the same length.

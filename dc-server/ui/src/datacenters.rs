@@ -1,6 +1,6 @@
 //! The table of all datacenters, and the matrix of which one reaches which.
 
-use answers::status::{FederationStatus, MatrixCell, MatrixRow};
+use answers::status::{FederationStatus, Health, MatrixCell, MatrixRow};
 use maud::{Markup, html};
 
 use crate::{
@@ -27,7 +27,7 @@ fn datacenters(cx: &Context<'_>, situation: &Situation<'_>) -> Markup {
                 a href=(cx.page_of(&dc.name, "services")) { (dc.name) }
                 @if dc.own { span.note { " this agent" } }
             }),
-            ("Health", &|dc| html! { (badge(dc.effective_health(), dc.effective_health())) }),
+            ("Health", &|dc| { let health = dc.effective_health().as_str(); badge(health, health) }),
             ("Since", &|dc| seconds(situation.since(dc).map(|(time, _)| time.as_secs_f64()))),
             ("Leader", &|dc| html! { (dc.leader.as_deref().unwrap_or("unknown")) }),
             ("Servers up", &|dc| { let (up, all) = dc.servers_up(); html! { (up) " of " (all) } }),
@@ -83,10 +83,12 @@ fn matrix(status: &FederationStatus) -> Markup {
 fn cell(row: &MatrixRow, to: &str) -> Markup {
     match row.cell(to) {
         None => html! {},
-        Some(MatrixCell { health, .. }) if !row.current => html! { span.note { "was " (health) } },
-        Some(MatrixCell { health, rtt: Some(rtt), .. }) if health == "healthy" => html! {
+        Some(MatrixCell { health, .. }) if !row.current => {
+            html! { span.note { "was " (health.as_str()) } }
+        }
+        Some(MatrixCell { health, rtt: Some(rtt), .. }) if *health == Health::Healthy => html! {
             data.state.healthy value=(rtt) { @if *rtt < 10.0 { (format!("{rtt:.1} ms")) } @else { (format!("{rtt:.0} ms")) } }
         },
-        Some(MatrixCell { health, .. }) => badge(health, health),
+        Some(MatrixCell { health, .. }) => badge(health.as_str(), health.as_str()),
     }
 }

@@ -4,7 +4,10 @@ mod permissions;
 
 use std::{collections::BTreeSet, time::Duration};
 
-use answers::{failure::Failure, status::FederationStatus};
+use answers::{
+    failure::Failure,
+    status::{FederationStatus, Health},
+};
 use axum::{
     body::Body,
     http::{HeaderValue, Method, Response, StatusCode, header},
@@ -75,7 +78,7 @@ impl<'a> Context<'a> {
     /// Returns the names of the datacenters that are lost now; none if they are unknown.
     pub(crate) async fn lost_datacenters(&self) -> Vec<&str> {
         let datacenters = self.federation().await.map_or(&[][..], |status| &*status.datacenters);
-        let lost = datacenters.iter().filter(|dc| dc.effective_health() == "lost");
+        let lost = datacenters.iter().filter(|dc| *dc.effective_health() == Health::Lost);
         lost.map(|dc| dc.name.as_str()).collect()
     }
 

@@ -4,7 +4,7 @@
 use answers::{
     agent::Member,
     forecast::{FailoverReport, LookupOutcome},
-    status::FederationStatus,
+    status::{FederationStatus, Health},
 };
 use maud::{Markup, html};
 use topology::MemberStatus;
@@ -69,7 +69,7 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
 /// Returns the class and the text of the heading.
 fn headline(situation: &Situation<'_>, most_urgent: Option<&Advice>) -> (&'static str, String) {
     let status = situation.status;
-    let all = status.datacenters.iter().filter(|dc| dc.effective_health() != "left").count();
+    let all = status.datacenters.iter().filter(|dc| *dc.effective_health() != Health::Left).count();
     match most_urgent {
         Some(advice) => (advice.severity.class(), advice.title.clone()),
         None if situation.is_filtered || !situation.missing.is_empty() => {

@@ -2,7 +2,7 @@
 
 use answers::{
     readiness::{Finding, Readiness, ReadinessReport},
-    status::FederationStatus,
+    status::{FederationStatus, Health},
 };
 use maud::{Markup, html};
 
@@ -18,8 +18,9 @@ pub(crate) async fn section(cx: &Context<'_>, status: &FederationStatus) -> Mark
         return html! {};
     }
     let all = cx.api.get::<Vec<ReadinessReport>>(Url::new("/v1/federation/readiness")).await;
-    let is_present =
-        |dc: &&ReadinessReport| !matches!(status.health(dc.datacenter.as_str()), "lost" | "left");
+    let is_present = |dc: &&ReadinessReport| {
+        !matches!(status.health(dc.datacenter.as_str()).known(), Some(Health::Lost | Health::Left))
+    };
     html! {
         section aria-labelledby="readiness" {
             h2 #readiness { "Readiness for the next failure" }

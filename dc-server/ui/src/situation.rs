@@ -9,7 +9,7 @@ use answers::{
     drain::DrainStatus,
     error_rates::ErrorRates,
     forecast::FailoverReport,
-    status::{DatacenterStatus, FederationStatus},
+    status::{DatacenterStatus, FederationStatus, Health},
     timeline::Timeline,
 };
 
@@ -67,7 +67,7 @@ impl<'a> Situation<'a> {
         let held = age(dc.held_seconds)?;
         let own_ms = timeline::last_change_ms(&self.timeline, self.status, &dc.name);
         let first_ms = timeline::loss_start_ms(&self.timeline, &dc.name)
-            .filter(|_| dc.effective_health() == "lost");
+            .filter(|_| *dc.effective_health() == Health::Lost);
         Some(match (own_ms, first_ms) {
             (Some(own_ms), Some(first_ms)) if first_ms < own_ms => {
                 (held + Duration::from_millis(own_ms.abs_diff(first_ms)), Some(first_ms))

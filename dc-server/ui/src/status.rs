@@ -2,9 +2,14 @@
 
 use std::time::Duration;
 
+use answers::{OpenEnum, status::Health};
+
 /// Tells whether requests can be sent to a datacenter with this health.
-pub(crate) fn is_reachable(health: &str) -> bool {
-    !matches!(health, "lost" | "one-way" | "unseen" | "left" | "rejecting")
+pub(crate) fn is_reachable(health: &OpenEnum<Health>) -> bool {
+    !matches!(
+        health.known(),
+        Some(Health::Lost | Health::OneWay | Health::Unseen | Health::Left | Health::Rejecting)
+    )
 }
 
 /// Converts an age of the API.

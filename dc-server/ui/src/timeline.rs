@@ -4,7 +4,7 @@ mod incidents;
 pub(crate) mod view;
 
 use answers::{
-    status::FederationStatus,
+    status::{FederationStatus, Health},
     timeline::{Timeline, TimelineEvent},
 };
 use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
@@ -42,9 +42,10 @@ pub(crate) fn last_change_ms(
 pub(crate) fn loss_start_ms(timeline: &Timeline, dc: &str) -> Option<u64> {
     let mut start_ms = None;
     for event in timeline.events.iter().filter(|event| event.about == dc) {
-        match event.states() {
-            Some((_, "lost")) => start_ms = start_ms.or(Some(event.time_ms)),
-            Some(("lost", _) | (_, "healthy")) => start_ms = None,
+        let Some((before, after)) = event.states() else { continue };
+        match (Health::from_name(before), Health::from_name(after)) {
+            (_, Some(Health::Lost)) => start_ms = start_ms.or(Some(event.time_ms)),
+            (Some(Health::Lost), _) | (_, Some(Health::Healthy)) => start_ms = None,
             _ => {}
         }
     }

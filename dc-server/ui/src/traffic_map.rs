@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use answers::{
     forecast::LookupOutcome,
-    status::{DatacenterStatus, FederationStatus},
+    status::{DatacenterStatus, FederationStatus, Health},
 };
 use maud::{Markup, html};
 
@@ -81,7 +81,7 @@ fn flows<'a>(situation: &'a Situation<'_>) -> Flows<'a> {
             .answers
             .failed_paths
             .iter()
-            .filter(|it| situation.status.health(it.datacenter.as_str()) != "lost")
+            .filter(|it| *situation.status.health(it.datacenter.as_str()) != Health::Lost)
         {
             flows
                 .entry((caller.datacenter.as_str(), path.datacenter.as_str()))
@@ -128,13 +128,16 @@ fn card<'a>(situation: &Situation<'_>, dc: &'a DatacenterStatus, flows: &Flows<'
     let (up, all) = dc.servers_up();
     let mut lines = failures(situation, name);
     let mut ceilings = situation.lookups().flat_map(|it| &it.caller.answers.ceilings);
-    let class = match dc.effective_health() {
-        health if is_reachable(health) && !lines.is_empty() => "critical",
-        "healthy" if ceilings.any(|ceiling| ceiling.datacenter.as_str() == name) => "partial",
-        health => health,
+    let health = dc.effective_health();
+    let class = match health.known() {
+        _ if is_reachable(health) && !lines.is_empty() => "critical",
+        Some(Health::Healthy) if ceilings.any(|ceiling| ceiling.datacenter.as_str() == name) => {
+            "partial"
+        }
+        _ => health.as_str(),
     };
-    if dc.effective_health() != "healthy" {
-        lines.insert(0, dc.effective_health().to_owned());
+    if *health != Health::Healthy {
+        lines.insert(0, health.to_string());
     }
     let drain = situation.drain(name);
     lines.extend(drain.map(|drain| {
@@ -181,12 +184,12 @@ fn failures(situation: &Situation<'_>, dc: &str) -> Vec<String> {
 fn links(status: &FederationStatus) -> Vec<Line> {
     let mut lines = BTreeMap::<(usize, usize), Line>::new();
     for row in status.matrix.iter().filter(|row| row.current) {
-        for cell in row.to.iter().filter(|cell| cell.health != "left") {
+        for cell in row.to.iter().filter(|cell| cell.health != Health::Left) {
             let ends = status.position(&row.from).zip(status.position(&cell.datacenter));
             let Some((from, to)) = ends else { continue };
-            let (class, labels) = match &*cell.health {
-                "lossy" | "slow" => ("degraded", vec![cell.health.clone()]),
-                health if !is_reachable(health) => ("cut", vec!["no contact".to_owned()]),
+            let (class, labels) = match cell.health.known() {
+                Some(Health::Lossy | Health::Slow) => ("degraded", vec![cell.health.to_string()]),
+                _ if !is_reachable(&cell.health) => ("cut", vec!["no contact".to_owned()]),
                 _ => ("", Vec::new()),
             };
             let line = Line { from, to, class, labels, is_arrow: false };

@@ -16,6 +16,16 @@ pub enum OpenEnum<T> {
     Unknown(String),
 }
 
+impl<T: Copy> OpenEnum<T> {
+    /// Returns `None` for a variant that this version does not know.
+    pub fn known(&self) -> Option<T> {
+        match self {
+            Self::Known(known) => Some(*known),
+            Self::Unknown(_) => None,
+        }
+    }
+}
+
 impl<T> Default for OpenEnum<T> {
     fn default() -> Self {
         Self::Unknown(String::new())
@@ -28,11 +38,17 @@ impl<T: PartialEq> PartialEq<T> for OpenEnum<T> {
     }
 }
 
+impl<T: DeserializeOwned> From<&str> for OpenEnum<T> {
+    fn from(name: &str) -> Self {
+        let known = T::deserialize(StrDeserializer::<Error>::new(name));
+        known.map_or_else(|_| Self::Unknown(name.to_owned()), Self::Known)
+    }
+}
+
 impl<'de, T: DeserializeOwned> Deserialize<'de> for OpenEnum<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let name = String::deserialize(deserializer)?;
-        let known = T::deserialize(StrDeserializer::<Error>::new(&name));
-        Ok(known.map_or(Self::Unknown(name), Self::Known))
+        Ok(Self::from(name.as_str()))
     }
 }
 

@@ -16,8 +16,10 @@ use topology::drain::{DrainState, PracticeOutcome};
 
 use crate::{
     OpenEnum,
+    diagnosis::{CertificateState, TcpState, UdpState},
     forecast::{LookupOutcome, Reason},
     readiness::Readiness,
+    status::Health,
 };
 
 const FILE: &str = "docs/reference/openapi.json";
@@ -204,6 +206,10 @@ described_as_string!(
     LookupOutcome,
     Reason,
     Readiness,
+    OpenEnum<CertificateState>,
+    OpenEnum<TcpState>,
+    OpenEnum<UdpState>,
+    OpenEnum<Health>,
     OpenEnum<DrainState>,
     OpenEnum<PracticeOutcome>
 );

@@ -1,6 +1,10 @@
 //! `/v1/federation/status`: the state of all datacenters as seen by one server.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
+
+use crate::OpenEnum;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Status"))]
@@ -48,7 +52,7 @@ pub struct DatacenterStatus {
     /// Whether this is the local datacenter, which is either healthy or leaderless.
     pub own: bool,
     /// healthy, unseen, partial, lossy, slow, lagging, leaderless, one-way, rejecting, lost or left.
-    pub health: String,
+    pub health: OpenEnum<Health>,
     /// Time since the health changed. Absent for the local datacenter.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_seconds: Option<f64>,
@@ -163,7 +167,7 @@ pub struct MatrixRow {
 #[serde(default, rename_all = "PascalCase")]
 pub struct MatrixCell {
     pub datacenter: String,
-    pub health: String,
+    pub health: OpenEnum<Health>,
     #[serde(rename = "RTTMillis")]
     pub rtt: Option<f64>,
 }
@@ -192,24 +196,73 @@ pub struct RefusedServer {
     pub time_ms: u64,
 }
 
+primitives::named_enum! {
+    /// The health of a datacenter, as one server sees it.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum Health {
+        Healthy = "healthy",
+        /// No server has been reached yet.
+        Unseen = "unseen",
+        /// Some servers are unreachable.
+        Partial = "partial",
+        /// Many heartbeats are lost, or the line flaps.
+        Lossy = "lossy",
+        /// The round trip takes far longer than usual.
+        Slow = "slow",
+        /// The mirror of the datacenter is behind.
+        Lagging = "lagging",
+        Leaderless = "leaderless",
+        /// Packets get through in one direction only.
+        OneWay = "one-way",
+        /// The datacenter is reachable, but rejects the requests of the local datacenter.
+        Rejecting = "rejecting",
+        /// No server is reachable.
+        Lost = "lost",
+        /// All servers have left.
+        Left = "left",
+        /// The observer cannot tell, for example because the reporting server has a later version.
+        Unknown = "unknown",
+    }
+}
+
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+impl OpenEnum<Health> {
+    /// Returns the name that the server has sent.
+    pub fn as_str(&self) -> &str {
+        match self {
+            Self::Known(health) => health.as_str(),
+            Self::Unknown(name) => name,
+        }
+    }
+}
+
 impl FederationStatus {
     pub fn position(&self, dc: &str) -> Option<usize> {
         self.datacenters.iter().position(|it| it.name == dc)
     }
 
     /// Returns the effective health of a datacenter. A datacenter that is not listed has left.
-    pub fn health(&self, dc: &str) -> &str {
-        self.position(dc).map_or("left", |at| self.datacenters[at].effective_health())
+    pub fn health(&self, dc: &str) -> &OpenEnum<Health> {
+        match self.position(dc) {
+            Some(at) => self.datacenters[at].effective_health(),
+            None => &OpenEnum::Known(Health::Left),
+        }
     }
 
     /// Returns the primary datacenter if it is no member of the federation: it was removed, has left, or has never joined.
     pub fn missing_primary(&self) -> Option<&str> {
         let primary = &self.primary.as_ref()?.datacenter;
-        (self.health(primary) == "left").then_some(primary)
+        (*self.health(primary) == Health::Left).then_some(primary)
     }
 
     pub fn has_local_leader(&self) -> bool {
-        self.health(&self.datacenter) != "leaderless"
+        *self.health(&self.datacenter) != Health::Leaderless
     }
 
     /// Returns what the other datacenters that can be asked now report about a datacenter.
@@ -225,11 +278,13 @@ impl FederationStatus {
 impl DatacenterStatus {
     /// Returns the health, but `partial` for a local datacenter with failed servers: servers only report that
     /// state for remote datacenters.
-    pub fn effective_health(&self) -> &str {
+    pub fn effective_health(&self) -> &OpenEnum<Health> {
         let has_failed_servers = self.failed_servers().next().is_some();
-        match &*self.health {
-            "healthy" if self.own && has_failed_servers => "partial",
-            health => health,
+        match self.health.known() {
+            Some(Health::Healthy) if self.own && has_failed_servers => {
+                &OpenEnum::Known(Health::Partial)
+            }
+            _ => &self.health,
         }
     }
 
@@ -252,5 +307,22 @@ impl DatacenterStatus {
 impl MatrixRow {
     pub fn cell(&self, datacenter: &str) -> Option<&MatrixCell> {
         self.to.iter().find(|cell| cell.datacenter == datacenter)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn health_has_the_same_name_in_json_and_in_text() {
+        for name in Health::ALL.map(Health::as_str).into_iter().chain(["of-a-later-version"]) {
+            let health: OpenEnum<Health> = serde_json::from_value(json!(name)).unwrap();
+            assert_eq!(health.known(), Health::from_name(name));
+            assert_eq!(health.to_string(), name);
+            assert_eq!(json!(health), json!(name));
+        }
     }
 }

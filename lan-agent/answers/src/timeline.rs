@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::status::Health;
+
 // Servers merge the events in the type that `wan_federation` records, which has the JSON of `TimelineEvent`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -81,7 +83,11 @@ impl TimelineEvent {
     /// Returns the new health if it is a problem.
     pub fn alarm(&self) -> Option<&str> {
         let (_, after) = self.states()?;
-        (!matches!(after, "healthy" | "left" | "unseen")).then_some(after)
+        let is_harmless = matches!(
+            Health::from_name(after),
+            Some(Health::Healthy | Health::Left | Health::Unseen)
+        );
+        (!is_harmless).then_some(after)
     }
 
     /// Tells whether two servers report the same event. Their reasons can differ.

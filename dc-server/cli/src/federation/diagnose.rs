@@ -82,7 +82,7 @@ fn format_diagnosis(Diagnosis { from, paths }: &Diagnosis) -> String {
 
 fn path_row(path: &TestedPath) -> Vec<String> {
     let certificate = path.certificate_expires_ms.map_or_else(
-        || path.certificate.clone(),
+        || path.certificate.to_string(),
         |expiry| {
             format!(
                 "valid until {}",
@@ -93,8 +93,8 @@ fn path_row(path: &TestedPath) -> Vec<String> {
     row([
         path.server.as_deref().unwrap_or(EMPTY_CELL),
         &path.address,
-        &path.udp,
-        &path.tcp,
+        &path.udp.to_string(),
+        &path.tcp.to_string(),
         &known(path.largest_packet, |len| len.to_string()),
         &known(path.loss_percent, |percent| format!("{percent} %")),
         &known(path.rtt_ms, |ms| format!("{ms:.1} ms")),

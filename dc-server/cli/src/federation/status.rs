@@ -3,7 +3,8 @@
 use std::io::Write;
 
 use answers::status::{
-    DatacenterStatus, FederationStatus, MatrixRow, PrimaryDatacenter, RefusedServer, Route, Routes,
+    DatacenterStatus, FederationStatus, Health, MatrixRow, PrimaryDatacenter, RefusedServer, Route,
+    Routes,
 };
 use serde_json::json;
 
@@ -100,7 +101,7 @@ fn datacenters(status: &FederationStatus) -> String {
         &status.datacenters,
         &[
             ("Datacenter", &|dc| dc.name.clone()),
-            ("Health", &|dc| dc.health.clone()),
+            ("Health", &|dc| dc.health.to_string()),
             ("For", &|dc| known(dc.held_seconds, duration)),
             ("RTT", &|dc| known(dc.rtt, millis)),
             ("Leader", &|dc| known(dc.leader.as_ref(), String::clone)),
@@ -160,7 +161,8 @@ pub(super) fn warn_of_missing_primary(status: &FederationStatus) -> Option<Strin
 /// Returns the primary datacenter if it was promoted, and can be asked.
 fn promoted_primary(status: &FederationStatus) -> Option<&str> {
     let primary = status.primary.as_ref()?;
-    let is_gone = matches!(status.health(&primary.datacenter), "lost" | "left");
+    let is_gone =
+        matches!(status.health(&primary.datacenter).known(), Some(Health::Lost | Health::Left));
     (primary.epoch > 0 && !is_gone).then_some(&primary.datacenter)
 }
 
@@ -232,10 +234,12 @@ fn matrix(status: &FederationStatus) -> String {
 
 fn cell(row: &MatrixRow, to: &str) -> String {
     let Some(entry) = row.cell(to) else { return "?".to_owned() };
-    let health = &*entry.health;
+    let health = &entry.health;
     let label = match entry.rtt {
-        Some(rtt) if !matches!(health, "lost" | "left") => format!("{health} {rtt:.1}ms"),
-        _ => health.to_owned(),
+        Some(rtt) if !matches!(health.known(), Some(Health::Lost | Health::Left)) => {
+            format!("{health} {rtt:.1}ms")
+        }
+        _ => health.to_string(),
     };
     if row.current { label } else { format!("({label})") }
 }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use answers::catalog::HealthEntry;
+use answers::{OpenEnum, catalog::HealthEntry, status::Health};
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
@@ -18,7 +18,7 @@ use super::agent::Agent;
 use crate::drill::{
     blast_radius::datacenter_of,
     history::{HealthObservation, LookupMethod, LookupResult, ServiceLookup},
-    observe::{UNKNOWN_HEALTH, remote_health},
+    observe::remote_health,
 };
 
 /// Limits the resolution of the times in the report.
@@ -100,7 +100,7 @@ impl Observer {
     pub(super) fn health_since(
         &self,
         of: &Datacenter,
-        states: &[String],
+        states: &[Health],
     ) -> Result<Duration, String> {
         let seen = self.seen.lock();
         let mut since = None;
@@ -110,7 +110,9 @@ impl Observer {
                 return Err(format!("cannot ask {server}: {error}"));
             }
             match seen.last(server, of) {
-                Some(last) if states.contains(&last.health) => since = since.max(Some(last.at)),
+                Some(last) if states.iter().any(|state| last.health == *state) => {
+                    since = since.max(Some(last.at))
+                }
                 Some(last) => return Err(format!("{of} is {} according to {server}", last.health)),
                 None => return Err(format!("{server} does not know {of}")),
             }
@@ -134,7 +136,7 @@ impl Observer {
 
 async fn watch_health(agent: Agent, start: Instant, seen: Arc<Mutex<Observations>>) {
     let server: Arc<str> = agent.endpoint.label.as_str().into();
-    let mut known: BTreeMap<Datacenter, String> = BTreeMap::new();
+    let mut known: BTreeMap<Datacenter, OpenEnum<Health>> = BTreeMap::new();
     loop {
         let status: Result<_, String> =
             agent.api.get_within("/v1/federation/status", POLL_TIMEOUT).await;
@@ -142,9 +144,11 @@ async fn watch_health(agent: Agent, start: Instant, seen: Arc<Mutex<Observations
             Ok(_) => seen.lock().errors.remove(&*server),
             Err(error) => seen.lock().errors.insert(server.to_string(), error.clone()),
         };
-        let states: Vec<(Datacenter, String)> = match status {
+        let states: Vec<(Datacenter, OpenEnum<Health>)> = match status {
             Ok(status) => remote_health(status),
-            Err(_) => known.keys().map(|dc| (dc.clone(), UNKNOWN_HEALTH.to_owned())).collect(),
+            Err(_) => {
+                known.keys().map(|dc| (dc.clone(), OpenEnum::Known(Health::Unknown))).collect()
+            }
         };
         for (of, health) in states {
             if known.insert(of.clone(), health.clone()).as_ref() != Some(&health) {

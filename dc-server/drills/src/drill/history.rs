@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use answers::kv::KvEntry;
+use answers::{OpenEnum, kv::KvEntry, status::Health};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use topology::{Datacenter, NodeRole};
 
@@ -413,8 +413,8 @@ pub struct HealthObservation {
     pub by: Datacenter,
     /// The datacenter whose health is reported.
     pub of: Datacenter,
-    /// `healthy`, `lost`, and so on; `unknown` if the server did not respond.
-    pub health: String,
+    /// [`Health::Unknown`] if the server did not respond.
+    pub health: OpenEnum<Health>,
 }
 
 /// State of the federation after the drill.

@@ -8,6 +8,7 @@ pub(super) mod proxies;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use answers::status::Health;
 use topology::{Datacenter, NodeRole};
 
 use crate::{
@@ -202,8 +203,9 @@ fn was_marked_lost(history: &DrillHistory, operation: &RecordedOperation) -> boo
             *known = observation;
         }
     }
-    let is_lost =
-        |observation: &&HealthObservation| observation.health == "lost" && observation.at <= *start;
+    let is_lost = |observation: &&HealthObservation| {
+        observation.health == Health::Lost && observation.at <= *start
+    };
     match via.role {
         NodeRole::Server => latest.get(via.label.as_str()).is_some_and(is_lost),
         NodeRole::Client => !latest.is_empty() && latest.values().all(is_lost),
@@ -217,7 +219,7 @@ fn had_detour(history: &DrillHistory, operation: &RecordedOperation) -> bool {
     let reaches = |by: &Datacenter, of: &Datacenter| {
         let all = history.observations.iter().filter(|it| it.by == *by && it.of == *of);
         let latest = all.filter(|it| it.at <= *start).max_by_key(|it| it.at);
-        latest.is_some_and(|it| it.health != "lost")
+        latest.is_some_and(|it| it.health != Health::Lost)
     };
     let mut others = history.datacenters.iter().filter(|dc| **dc != via.dc && *dc != to);
     others.any(|dc| reaches(&via.dc, dc) && reaches(dc, to))
@@ -307,7 +309,7 @@ fn no_dead_instances(history: &DrillHistory) -> LimitResult {
 }
 
 fn no_false_loss(history: &DrillHistory) -> LimitResult {
-    let lost = history.observations.iter().filter(|observation| observation.health == "lost");
+    let lost = history.observations.iter().filter(|observation| observation.health == Health::Lost);
     let unfounded = lost.filter(|observation| {
         !history.faults.iter().any(|fault| {
             fault.explains_loss(&observation.by, &observation.of, observation.at)

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use answers::{OpenEnum, status::Health};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use topology::Datacenter;
@@ -46,7 +47,7 @@ pub struct LiveStatus {
     lookups: Mutex<BTreeMap<LookupKey, Option<SuccessStreak>>>,
     locks: Mutex<BTreeMap<LockKey, LockStatus>>,
     /// Health of each datacenter as reported by each server, and since when.
-    observed_health: Mutex<BTreeMap<ObservationKey, (Duration, String)>>,
+    observed_health: Mutex<BTreeMap<ObservationKey, (Duration, OpenEnum<Health>)>>,
     /// Links between datacenters that drop all packets.
     cut_links: ArcSwap<BTreeSet<(Datacenter, Datacenter)>>,
 }
@@ -176,14 +177,14 @@ impl LiveStatus {
     pub fn health_since(
         &self,
         of: &Datacenter,
-        accepted: &[String],
+        accepted: &[Health],
         counts: impl Fn(&str) -> bool,
     ) -> Result<Duration, Vec<String>> {
         let observed = self.observed_health.lock();
         let observations =
             observed.iter().filter(|((server, subject), _)| subject == of && counts(server));
         latest_or_missing(observations.map(|((server, _), (since, health))| {
-            if accepted.contains(health) {
+            if accepted.iter().any(|state| health == state) {
                 Ok(*since)
             } else {
                 Err(format!("{of} is {health} according to {server}"))

@@ -7,7 +7,12 @@ use std::{
     time::Duration,
 };
 
-use answers::{catalog::CatalogEntry, kv::KvEntry, status::FederationStatus};
+use answers::{
+    OpenEnum,
+    catalog::CatalogEntry,
+    kv::KvEntry,
+    status::{FederationStatus, Health},
+};
 use api::drill::{KEY_PREFIX, TEST_SERVICE};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::Deserialize;
@@ -37,15 +42,12 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Health of all datacenters according to a server that does not respond.
-pub const UNKNOWN_HEALTH: &str = "unknown";
-
 /// Endpoints that return the complete replicated state of a server: keys, checks and services.
 const STATE_PATHS: [&str; 3] =
     ["/v1/kv/?recurse&stale", "/v1/health/state/any?stale", "/v1/catalog/services?stale"];
 
 /// Returns the health of the other datacenters, as the answering server sees it.
-pub(crate) fn remote_health(status: FederationStatus) -> Vec<(Datacenter, String)> {
+pub(crate) fn remote_health(status: FederationStatus) -> Vec<(Datacenter, OpenEnum<Health>)> {
     let remote = status.datacenters.into_iter().filter(|dc| !dc.own);
     remote.filter_map(|dc| Some((Datacenter::new(dc.name).ok()?, dc.health))).collect()
 }
@@ -68,7 +70,7 @@ pub(super) fn watch_health(
 struct HealthObserver {
     context: ClientContext,
     server: Arc<AgentEndpoint>,
-    health: BTreeMap<Datacenter, String>,
+    health: BTreeMap<Datacenter, OpenEnum<Health>>,
     observations: Vec<HealthObservation>,
 }
 
@@ -96,7 +98,9 @@ impl HealthObserver {
                 None => {
                     index = 0;
                     let unknown: Vec<Datacenter> = self.health.keys().cloned().collect();
-                    unknown.into_iter().for_each(|dc| self.record(dc, UNKNOWN_HEALTH.to_owned()));
+                    unknown
+                        .into_iter()
+                        .for_each(|dc| self.record(dc, OpenEnum::Known(Health::Unknown)));
                     sleep(RETRY_INTERVAL).await;
                 }
             }
@@ -110,7 +114,7 @@ impl HealthObserver {
         Some((answer.number("x-consul-index")?, answer.json()?))
     }
 
-    fn record(&mut self, of: Datacenter, health: String) {
+    fn record(&mut self, of: Datacenter, health: OpenEnum<Health>) {
         if self.health.get(&of) == Some(&health) {
             return;
         }

@@ -81,7 +81,7 @@ pub(crate) fn observation(at: u64, health: &str) -> HealthObservation {
     let server = "server-1.dc1".into();
     let by = dc("dc1");
     let of = dc("dc2");
-    HealthObservation { at: ms(at), server, by, of, health: health.to_owned() }
+    HealthObservation { at: ms(at), server, by, of, health: health.into() }
 }
 
 fn operations() -> Vec<RecordedOperation> {

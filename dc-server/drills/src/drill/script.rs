@@ -39,6 +39,7 @@ use std::{
     time::Duration,
 };
 
+use answers::status::Health;
 use topology::{
     Datacenter,
     document::{self, DocumentError, DocumentSection},
@@ -155,7 +156,7 @@ pub struct Expectation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExpectedState {
     /// All remote servers report one of these health values for a datacenter.
-    Health(Datacenter, Vec<String>),
+    Health(Datacenter, Vec<Health>),
     AcceptsWrites(Datacenter),
     /// All datacenters without a fault accept configuration entries.
     AcceptsEntries,
@@ -450,8 +451,8 @@ impl ExpectedState {
     pub(crate) fn describe(&self) -> (String, &'static str) {
         match self {
             Self::Health(dc, accepted) => (
-                format!("all remote servers mark {dc} as {}", accepted.join(" or ")),
-                if accepted == &["lost"] { "detection_seconds" } else { "verdict_seconds" },
+                format!("all remote servers mark {dc} as {}", join_names(accepted, " or ")),
+                if *accepted == [Health::Lost] { "detection_seconds" } else { "verdict_seconds" },
             ),
             Self::AcceptsWrites(dc) => {
                 (format!("{dc} acknowledges writes again"), "writes_seconds")
@@ -484,8 +485,20 @@ impl ExpectedState {
 }
 
 /// Health values that servers report.
-const HEALTH_VALUES: [&str; 8] =
-    ["healthy", "lost", "leaderless", "one-way", "partial", "lossy", "slow", "lagging"];
+const HEALTH_VALUES: [Health; 8] = [
+    Health::Healthy,
+    Health::Lost,
+    Health::Leaderless,
+    Health::OneWay,
+    Health::Partial,
+    Health::Lossy,
+    Health::Slow,
+    Health::Lagging,
+];
+
+fn join_names(values: &[Health], separator: &str) -> String {
+    Vec::from_iter(values.iter().copied().map(Health::as_str)).join(separator)
+}
 
 impl Expectation {
     fn parse(
@@ -507,8 +520,11 @@ impl Expectation {
             ["locks"] => ExpectedState::LocksHeld(context.datacenter(section, "of")?),
             [] => return Err(section.error("expect", "is empty: specify a state")),
             states => {
-                if let Some(other) = states.iter().find(|it| !HEALTH_VALUES.contains(*it)) {
-                    let all = HEALTH_VALUES.join(", ");
+                let parse = |name: &str| {
+                    Health::from_name(name).filter(|health| HEALTH_VALUES.contains(health))
+                };
+                if let Some(other) = states.iter().find(|name| parse(name).is_none()) {
+                    let all = join_names(&HEALTH_VALUES, ", ");
                     let reason = format!(
                         "unknown state {other:?}; available: served, writes, entries, locks, drained, returned, renewed, blocked, moved-back, {all}"
                     );
@@ -519,7 +535,7 @@ impl Expectation {
                     let reason = "the plan has no other datacenter to report the health";
                     return Err(section.error("expect", reason));
                 }
-                let states = states.iter().map(|health| (*health).to_owned()).collect();
+                let states = states.iter().copied().filter_map(parse).collect();
                 ExpectedState::Health(context.datacenter(section, "of")?, states)
             }
         };

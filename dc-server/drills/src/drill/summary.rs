@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use answers::status::Health;
 use topology::Datacenter;
 
 use crate::{
@@ -16,7 +17,6 @@ use crate::{
             OperationOutcome, ProxyCall, RecordedOperation, ServiceLookup, SkippedStep,
         },
         limits,
-        observe::UNKNOWN_HEALTH,
     },
     processes::proxies::UpstreamRoute,
     report::{
@@ -303,9 +303,9 @@ fn health_decisions(history: &DrillHistory) -> Vec<(Duration, String, String)> {
         let HealthObservation { at, server, by, of, health } = observation;
         let servers = latest.entry((by, of)).or_default();
         servers.insert(server, observation);
-        let known = || servers.values().filter(|other| other.health != UNKNOWN_HEALTH);
+        let known = || servers.values().filter(|other| other.health != Health::Unknown);
         let alike = known().all(|other| other.health == *health);
-        if health == UNKNOWN_HEALTH || !alike || *at < history.first_fault_at() {
+        if *health == Health::Unknown || !alike || *at < history.first_fault_at() {
             continue;
         }
         // Servers that restart report the known state again. Keep only changes.

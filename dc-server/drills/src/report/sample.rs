@@ -19,7 +19,7 @@ fn verdict(from_seconds: f64, to_seconds: f64, health: &str) -> HealthSpan {
         of: "dc2".to_owned(),
         from_seconds,
         to_seconds,
-        health: health.to_owned(),
+        health: health.into(),
     }
 }
 

@@ -4,7 +4,10 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use answers::diagnosis::{Diagnosis, TestedPath};
+use answers::{
+    OpenEnum,
+    diagnosis::{CertificateState, Diagnosis, TcpState, TestedPath, UdpState},
+};
 use api::rpc::{Answer, RpcError, RpcRequest};
 use bytes::Bytes;
 use certs::{resolver::HostResolver, verify::ExpectedPeer};
@@ -133,22 +136,22 @@ impl Path<'_> {
         }
         let measured = udp.as_ref().ok();
         let shown = measured.and_then(|it| Some(it.peer.node.as_ref()?.wan_name(&it.peer.dc)));
-        let (udp, certificate) = udp.as_ref().map_or_else(classify, |_| ("ok", "valid"));
+        let (udp, certificate) =
+            udp.as_ref().map_or_else(classify, |_| (UdpState::Ok, CertificateState::Valid));
         TestedPath {
             server: self.server.clone().or(shown),
             address: self.address(),
-            udp: udp.to_owned(),
-            tcp: match tcp {
-                Some(TcpResponse::Open) => "open",
-                Some(TcpResponse::Refused) => "closed",
-                Some(TcpResponse::None) => "no response",
-                None => "not tested",
-            }
-            .to_owned(),
+            udp: OpenEnum::Known(udp),
+            tcp: OpenEnum::Known(match tcp {
+                Some(TcpResponse::Open) => TcpState::Open,
+                Some(TcpResponse::Refused) => TcpState::Closed,
+                Some(TcpResponse::None) => TcpState::NoResponse,
+                None => TcpState::NotTested,
+            }),
             largest_packet: measured.map(|it| it.packet_len),
             loss_percent: measured.and_then(|it| it.loss_percent),
             rtt_ms: measured.map(|it| millis(it.rtt)),
-            certificate: certificate.to_owned(),
+            certificate: OpenEnum::Known(certificate),
             certificate_expires_ms: measured
                 .map(|it| it.earliest_expiry.validity.not_after.unix_timestamp() * 1000),
             clock_ahead_ms: measured
@@ -272,14 +275,14 @@ impl Path<'_> {
 }
 
 /// Returns what a failed connection says about UDP and about the certificates.
-fn classify(error: &ConnectError) -> (&'static str, &'static str) {
+fn classify(error: &ConnectError) -> (UdpState, CertificateState) {
     match error {
-        ConnectError::Timeout { .. } => ("no response", "unknown"),
-        ConnectError::OtherProtocol { .. } => ("ok", "unknown"),
+        ConnectError::Timeout { .. } => (UdpState::NoResponse, CertificateState::Unknown),
+        ConnectError::OtherProtocol { .. } => (UdpState::Ok, CertificateState::Unknown),
         ConnectError::PeerRejected { .. } | ConnectError::RejectedByPeer { .. } => {
-            ("ok", "rejected")
+            (UdpState::Ok, CertificateState::Rejected)
         }
-        _ => ("failed", "unknown"),
+        _ => (UdpState::Failed, CertificateState::Unknown),
     }
 }
 

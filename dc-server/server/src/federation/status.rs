@@ -5,9 +5,13 @@ use std::{
     time::Duration,
 };
 
-use answers::status::{
-    DatacenterStatus, FederationStatus, MatrixCell, MatrixRow, Observer, PrimaryDatacenter,
-    RefusedServer, RemovedDatacenter, Route, Routes, ServerStatus, SiteStatus,
+use answers::{
+    OpenEnum,
+    status::{
+        DatacenterStatus, FederationStatus, Health, MatrixCell, MatrixRow, Observer,
+        PrimaryDatacenter, RefusedServer, RemovedDatacenter, Route, Routes, ServerStatus,
+        SiteStatus,
+    },
 };
 use api::catalog::Text;
 use topology::{
@@ -16,9 +20,9 @@ use topology::{
     site::{self, SiteVoters, VoterLayout},
 };
 use wan_federation::{
-    FederationReport, Matrix,
+    DatacenterHealth, Degradation, FederationReport, Matrix,
     health::{
-        Observation, PathStatus, REJECTING, matrix,
+        Observation, PathStatus, matrix,
         report::{DatacenterReport, RouteStatus, ServerReport},
     },
 };
@@ -61,7 +65,7 @@ pub fn overview(
         let mut status = remote_datacenter(dc, remote);
         let is_reachable = remote.verdict.health.accepts_requests();
         if let Some(reason) = report.rejections.get(dc).filter(|_| is_reachable) {
-            status.health = REJECTING.to_owned();
+            status.health = OpenEnum::Known(Health::Rejecting);
             status.evidence = format!("rejects all requests from {}: {reason}", me.dc);
         }
         status.mirror_age_seconds = mirrored.get(dc).copied().map(seconds);
@@ -89,7 +93,7 @@ pub fn overview(
 
 /// Says why a new datacenter has no leader, if its servers wait for further sites.
 fn with_missing_sites(mut summary: DatacenterStatus, home: &LocalServerInfo) -> DatacenterStatus {
-    let has_no_voters = summary.health == "leaderless" && summary.sites.is_none();
+    let has_no_voters = summary.health == Health::Leaderless && summary.sites.is_none();
     if let Some(reason) =
         home.sites.get(summary.name.as_str()).filter(|_| has_no_voters).and_then(site::too_few)
     {
@@ -123,14 +127,14 @@ fn local_datacenter(
     let (health, evidence) = match &home.leader {
         Some(leader) => {
             let stalled = home.stalled.iter().map(|name| format!("; {name} makes no progress"));
-            ("healthy", format!("{leader} is the leader{}", stalled.collect::<String>()))
+            (Health::Healthy, format!("{leader} is the leader{}", stalled.collect::<String>()))
         }
-        None => ("leaderless", format!("{} knows no leader", home.me)),
+        None => (Health::Leaderless, format!("{} knows no leader", home.me)),
     };
     DatacenterStatus {
         name: dc.to_string(),
         own: true,
-        health: health.to_owned(),
+        health: OpenEnum::Known(health),
         held_seconds: None,
         evidence,
         rtt: None,
@@ -153,7 +157,7 @@ fn remote_datacenter(dc: &Datacenter, report: &DatacenterReport) -> DatacenterSt
     DatacenterStatus {
         name: dc.to_string(),
         own: false,
-        health: report.verdict.health.as_str().to_owned(),
+        health: OpenEnum::Known(reported_health(report.verdict.health)),
         held_seconds: Some(seconds(report.verdict_age)),
         evidence: report.verdict.evidence.clone(),
         rtt: report.rtt.map(millis),
@@ -163,6 +167,21 @@ fn remote_datacenter(dc: &Datacenter, report: &DatacenterReport) -> DatacenterSt
         requests: Some(routes),
         sites: layout.as_ref().map(sites),
         site_problem: layout.as_ref().and_then(VoterLayout::violation),
+    }
+}
+
+fn reported_health(health: DatacenterHealth) -> Health {
+    match health {
+        DatacenterHealth::Healthy => Health::Healthy,
+        DatacenterHealth::Degraded(Degradation::Unseen) => Health::Unseen,
+        DatacenterHealth::Degraded(Degradation::Partial) => Health::Partial,
+        DatacenterHealth::Degraded(Degradation::Lossy) => Health::Lossy,
+        DatacenterHealth::Degraded(Degradation::Slow) => Health::Slow,
+        DatacenterHealth::Degraded(Degradation::Lagging) => Health::Lagging,
+        DatacenterHealth::Degraded(Degradation::Leaderless) => Health::Leaderless,
+        DatacenterHealth::Degraded(Degradation::OneWay) => Health::OneWay,
+        DatacenterHealth::Lost => Health::Lost,
+        DatacenterHealth::Left => Health::Left,
     }
 }
 
@@ -251,7 +270,7 @@ fn rows(report: &FederationReport) -> Vec<MatrixRow> {
     let Matrix { rows } = &*report.matrix;
     let cell = |(dc, cell): (&Datacenter, &matrix::MatrixCell)| MatrixCell {
         datacenter: dc.to_string(),
-        health: cell.health.map_or("unknown", |health| health.as_str()).to_owned(),
+        health: OpenEnum::Known(cell.health.map_or(Health::Unknown, reported_health)),
         rtt: cell.rtt.map(millis),
     };
     let row = |(dc, reported): (&Datacenter, &matrix::ReportedRow)| MatrixRow {

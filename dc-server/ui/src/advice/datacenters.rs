@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use answers::{
     drain::DrainStatus,
     forecast::LookupOutcome,
-    status::{DatacenterStatus, FederationStatus},
+    status::{DatacenterStatus, FederationStatus, Health},
 };
 use maud::{Markup, html};
 
@@ -151,7 +151,8 @@ fn remote_links(situation: &Situation<'_>) -> Vec<Advice> {
     for dc in status.datacenters.iter().filter(|dc| !dc.own && is_reachable(dc.effective_health()))
     {
         let failed = status.reports_of_others(&dc.name).filter(|(from, cell)| {
-            is_reachable(status.health(from)) && matches!(&*cell.health, "lost" | "one-way")
+            is_reachable(status.health(from))
+                && matches!(cell.health.known(), Some(Health::Lost | Health::OneWay))
         });
         links.extend(failed.map(|(from, _)| (from.min(&dc.name), from.max(&dc.name))));
     }
@@ -167,28 +168,28 @@ fn remote_links(situation: &Situation<'_>) -> Vec<Advice> {
 }
 
 fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> {
-    Some(match dc.effective_health() {
-        "healthy" | "left" => return None,
-        "lost" if is_isolated(status) => Problem::Isolated,
-        "lost" if !reached_by(status, dc).is_empty() => Problem::NoDirectPath,
-        "lost" => Problem::Lost,
-        "rejecting" => Problem::Rejecting,
-        "one-way" => Problem::OneWay,
-        "leaderless" => Problem::Leaderless,
-        "partial" => Problem::Partial,
-        "lossy" => Problem::Lossy,
-        "slow" => Problem::Slow,
-        "lagging" => Problem::Lagging,
-        "unseen" => Problem::Unseen,
-        _ => Problem::Other,
+    Some(match dc.effective_health().known() {
+        Some(Health::Healthy | Health::Left) => return None,
+        Some(Health::Lost) if is_isolated(status) => Problem::Isolated,
+        Some(Health::Lost) if !reached_by(status, dc).is_empty() => Problem::NoDirectPath,
+        Some(Health::Lost) => Problem::Lost,
+        Some(Health::Rejecting) => Problem::Rejecting,
+        Some(Health::OneWay) => Problem::OneWay,
+        Some(Health::Leaderless) => Problem::Leaderless,
+        Some(Health::Partial) => Problem::Partial,
+        Some(Health::Lossy) => Problem::Lossy,
+        Some(Health::Slow) => Problem::Slow,
+        Some(Health::Lagging) => Problem::Lagging,
+        Some(Health::Unseen) => Problem::Unseen,
+        Some(Health::Unknown) | None => Problem::Other,
     })
 }
 
 /// With a single other datacenter, nobody can tell which of the two has failed.
 fn is_isolated(status: &FederationStatus) -> bool {
     let others =
-        || status.datacenters.iter().filter(|dc| !dc.own && dc.effective_health() != "left");
-    others().count() > 1 && others().all(|dc| dc.effective_health() == "lost")
+        || status.datacenters.iter().filter(|dc| !dc.own && *dc.effective_health() != Health::Left);
+    others().count() > 1 && others().all(|dc| *dc.effective_health() == Health::Lost)
 }
 
 fn reached_by<'a>(status: &'a FederationStatus, dc: &'a DatacenterStatus) -> Vec<&'a str> {

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use answers::forecast::{LookupOutcome, Reason};
+use answers::{
+    forecast::{LookupOutcome, Reason},
+    status::Health,
+};
 use maud::{Markup, html};
 
 use super::{Advice, LOOKUPS_SHOWN, Severity, traffic};
@@ -62,7 +65,7 @@ fn causes<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(Cause,
     }
     let mut causes: Vec<(Cause, &str)> = Vec::new();
     for ceiling in &caller.answers.ceilings {
-        let is_healthy = situation.status.health(ceiling.datacenter.as_str()) == "healthy";
+        let is_healthy = *situation.status.health(ceiling.datacenter.as_str()) == Health::Healthy;
         let cause = match ceiling.reason {
             Reason::TooFewHealthy => Cause::TooFewHealthy,
             Reason::Errors => Cause::Errors,
@@ -78,7 +81,7 @@ fn causes<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(Cause,
         causes.push((Cause::TooFewHealthy, caller.datacenter.as_str()));
     }
     let paths = caller.answers.failed_paths.iter().map(|path| path.datacenter.as_str());
-    let paths = paths.filter(|dc| situation.status.health(dc) != "lost");
+    let paths = paths.filter(|dc| *situation.status.health(dc) != Health::Lost);
     causes.extend(paths.map(|dc| (Cause::BlockedPath, dc)));
     for rate in situation.errors.rates.iter().filter(|it| *it.service == *service && is_high(it)) {
         let is_reporter = rate.callers.as_ref().map(|dc| *dc == caller.datacenter);

@@ -1,6 +1,6 @@
 //! Advice for servers that run, but take no part in Raft, usually because of their disks.
 
-use answers::status::DatacenterStatus;
+use answers::status::{DatacenterStatus, Health};
 use maud::{Markup, html};
 
 use super::{Advice, Severity, traffic_from};
@@ -28,7 +28,7 @@ fn describe(
         1 => format!("the disk of {servers} is full"),
         count => format!("the disks of {count} servers are full"),
     };
-    let is_leaderless = dc.effective_health() == "leaderless";
+    let is_leaderless = *dc.effective_health() == Health::Leaderless;
     let effect = if is_leaderless { "accepts no writes" } else { "is at risk" };
     let (up, all) = dc.servers_up();
     Some(Advice {

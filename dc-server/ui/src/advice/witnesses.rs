@@ -13,16 +13,16 @@ pub(super) fn describe(situation: &Situation<'_>, dc: &DatacenterStatus) -> Mark
     let (up, all) = dc.servers_up();
     let (agreeing, others): (Vec<_>, Vec<_>) = status
         .reports_of_others(&dc.name)
-        .partition(|(_, cell)| cell.health == dc.effective_health());
+        .partition(|(_, cell)| cell.health == *dc.effective_health());
     let agreeing = agreeing.iter().map(|(from, _)| *from).chain([&*status.datacenter]);
     html! {
         p {
-            (name_or_count(agreeing, "datacenter")) " marked " (dc.name) " as " (dc.effective_health())
+            (name_or_count(agreeing, "datacenter")) " marked " (dc.name) " as " (dc.effective_health().as_str())
             @if let Some((time, moment)) = situation.since(dc) {
                 " " b { (duration(time)) } " ago" @if let Some(moment) = moment { " (" (format_time(moment)) " UTC)" }
             }
             ". Servers that respond: " (up) " of " (all) "."
-            @for (from, cell) in others { " " (from) " sees " (dc.name) " as " (cell.health) "." }
+            @for (from, cell) in others { " " (from) " sees " (dc.name) " as " (cell.health.as_str()) "." }
         }
     }
 }

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use answers::timeline::TimelineEvent;
+use answers::{status::Health, timeline::TimelineEvent};
 
 use super::format_clock;
 use crate::wording::name_or_count;
@@ -27,7 +27,7 @@ const PAUSE_MS: u64 = 60_000;
 const DRAIN_PAUSE_MS: u64 = 3_600_000;
 
 /// The states that name an incident in preference to others, the worst first.
-const WORST_STATES: [&str; 3] = ["lost", "one-way", "leaderless"];
+const WORST_STATES: [Health; 3] = [Health::Lost, Health::OneWay, Health::Leaderless];
 
 /// How effects begin that are about the requests between servers, and not about services.
 const LINK_EFFECTS: [&str; 2] = ["requests ", "the circuit breaker "];
@@ -130,9 +130,9 @@ impl<'a> Incident<'a> {
     /// Returns the event that names the incident: its worst verdict, or else its first event.
     fn main_event(&self) -> &'a TimelineEvent {
         let alarms = || self.events.iter().copied().filter(|event| event.alarm().is_some());
-        let worst = WORST_STATES
-            .into_iter()
-            .find_map(|state| alarms().find(|it| it.alarm() == Some(state)));
+        let worst = WORST_STATES.into_iter().find_map(|state| {
+            alarms().find(|event| event.alarm().and_then(Health::from_name) == Some(state))
+        });
         worst.or_else(|| alarms().next()).unwrap_or(self.first())
     }
 

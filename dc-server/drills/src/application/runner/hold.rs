@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use answers::status::Health;
 use futures::future::join_all;
 use topology::Datacenter;
 
@@ -268,7 +269,7 @@ impl<T: FaultTarget> Runner<'_, T> {
             return Err(problems.join(", "));
         }
         for dc in &self.healthy {
-            self.observer.health_since(dc, &["healthy".to_owned()])?;
+            self.observer.health_since(dc, &[Health::Healthy])?;
         }
         for dc in &self.drained {
             self.check_drain(dc, "returned").await?;

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use answers::status::Health;
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -130,7 +131,7 @@ impl<T: FaultTarget> Runner<'_, T> {
             self.terminal.report("checking the health of the datacenters");
         }
         loop {
-            let problem = |dc: &_| self.observer.health_since(dc, &["healthy".to_owned()]).err();
+            let problem = |dc: &_| self.observer.health_since(dc, &[Health::Healthy]).err();
             self.healthy.extend(waiting.extract_if(.., |dc| problem(dc).is_none()));
             let problems = Vec::from_iter(waiting.iter().filter_map(problem));
             if problems.is_empty() || Instant::now() >= deadline {

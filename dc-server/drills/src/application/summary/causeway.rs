@@ -5,6 +5,8 @@ use std::{
     time::Duration,
 };
 
+use answers::status::Health;
+
 use crate::{
     drill::{
         blast_radius::datacenter_of,
@@ -70,7 +72,7 @@ fn detections(history: &DrillHistory, fault: &InjectedFault) -> Vec<String> {
     let time = fault.started_at..fault.cleared_at.unwrap_or(Duration::MAX);
     let mut first: BTreeMap<&str, BTreeMap<&str, Duration>> = BTreeMap::new();
     for seen in
-        history.observations.iter().filter(|it| it.health == "lost" && time.contains(&it.at))
+        history.observations.iter().filter(|it| it.health == Health::Lost && time.contains(&it.at))
     {
         if datacenter_of(&seen.server) == seen.by.as_str() {
             first.entry(seen.of.as_str()).or_default().entry(seen.by.as_str()).or_insert(seen.at);

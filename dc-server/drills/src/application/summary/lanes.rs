@@ -5,13 +5,12 @@ use std::{
     time::Duration,
 };
 
+use answers::status::Health;
+
 use super::ApplicationHistory;
 use crate::{
     application::outage::AttemptResult,
-    drill::{
-        blast_radius::datacenter_of, history::LookupResult, limits::forecasts::NOTHING,
-        observe::UNKNOWN_HEALTH,
-    },
+    drill::{blast_radius::datacenter_of, history::LookupResult, limits::forecasts::NOTHING},
     report::{HealthSpan, LaneState, StateLane, StateSpan},
 };
 
@@ -61,17 +60,17 @@ pub(super) fn probes(history: &ApplicationHistory) -> Vec<StateLane> {
 pub(super) fn detection(verdicts: &[HealthSpan]) -> Vec<StateLane> {
     let mut pairs: BTreeMap<(&str, &str), Vec<StateSpan>> = BTreeMap::new();
     for HealthSpan { by, of, from_seconds, to_seconds, health } in verdicts {
-        let state = match health.as_str() {
-            "healthy" => LaneState::Good,
-            "lost" => LaneState::Bad,
-            UNKNOWN_HEALTH => LaneState::Unknown,
+        let state = match health.known() {
+            Some(Health::Healthy) => LaneState::Good,
+            Some(Health::Lost) => LaneState::Bad,
+            Some(Health::Unknown) => LaneState::Unknown,
             _ => LaneState::Changed,
         };
         let span = StateSpan {
             from_seconds: *from_seconds,
             to_seconds: *to_seconds,
             state,
-            text: health.clone(),
+            text: health.to_string(),
         };
         pairs.entry((of, by)).or_default().push(span);
     }

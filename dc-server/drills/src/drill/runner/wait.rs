@@ -6,6 +6,7 @@ use answers::{
     drain::{DrainAnswer, DrainStatus},
     forecast::FailoverReport,
     readiness::{Finding, Readiness, ReadinessReport},
+    status::Health,
 };
 use futures::{StreamExt, stream};
 use serde::de::DeserializeOwned;
@@ -105,7 +106,7 @@ impl DrillRunner<'_> {
             WaitCondition::Recovered => {
                 let datacenters = self.targets.datacenters();
                 for dc in &datacenters {
-                    self.live.health_since(dc, &["healthy".to_owned()], |_| true)?;
+                    self.live.health_since(dc, &[Health::Healthy], |_| true)?;
                 }
                 self.live.services_reachable_since(since, |_| true)?;
                 let missing = self.federation.not_ready(&self.http).await.into_iter();

@@ -2,22 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use answers::status::Health;
 use maud::{Markup, html};
 
 use crate::report::{DrillReport, HealthSpan, page::axis::Axis};
 
 /// From good to bad, which is also the order of the colours.
-const HEALTH_ORDER: [&str; 10] = [
-    "healthy",
-    "lagging",
-    "slow",
-    "lossy",
-    "leaderless",
-    "one-way",
-    "partial",
-    "unseen",
-    "lost",
-    "left",
+const HEALTH_ORDER: [Health; 10] = [
+    Health::Healthy,
+    Health::Lagging,
+    Health::Slow,
+    Health::Lossy,
+    Health::Leaderless,
+    Health::OneWay,
+    Health::Partial,
+    Health::Unseen,
+    Health::Lost,
+    Health::Left,
 ];
 
 /// Number of characters that fit into a bar of full width on a phone.
@@ -30,11 +31,12 @@ pub(super) fn section(report: &DrillReport, axis: &Axis) -> Markup {
         pairs.entry((&verdict.of, &verdict.by)).or_default().push(verdict);
     }
     let all = pairs.len();
-    pairs.retain(|_, spans| spans.iter().any(|verdict| verdict.health != "healthy"));
+    pairs.retain(|_, spans| spans.iter().any(|verdict| verdict.health != Health::Healthy));
     let healthy = all - pairs.len();
     let reported: Vec<&str> = HEALTH_ORDER
         .into_iter()
         .filter(|health| report.verdicts.iter().any(|verdict| verdict.health == *health))
+        .map(Health::as_str)
         .collect();
     html! {
         @if all > 0 {
@@ -80,7 +82,9 @@ fn bars(
 /// The label is shown only if it fits at any page width.
 fn bar(axis: &Axis, verdict: &HealthSpan) -> Markup {
     let HealthSpan { from_seconds: from, to_seconds: to, health, .. } = verdict;
-    let class = if HEALTH_ORDER.contains(&health.as_str()) { health } else { "left" };
+    let has_colour = health.known().is_some_and(|known| HEALTH_ORDER.contains(&known));
+    let health = health.as_str();
+    let class = if has_colour { health } else { "left" };
     let fits = axis.fraction(*from, *to) * LETTERS_MAX >= health.chars().count() as f64;
     html! {
         span class={ "bar " (class) } style=(axis.position_style(*from, *to)) title=(format!("{health}, {from:.1} to {to:.1} s")) {

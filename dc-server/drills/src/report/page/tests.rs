@@ -22,11 +22,11 @@ fn untrusted_text_is_escaped() {
         &mut report.limits[0].measured,
         &mut report.timeline[0].who,
         &mut report.faults[0].what,
-        &mut report.verdicts[0].health,
         &mut report.series[0].dc,
     ] {
         *text = script.to_owned();
     }
+    report.verdicts[0].health = script.into();
     report.series[1].kind = script.to_owned();
     report.figures.insert(script.to_owned(), 1.0);
     let page = write(&report);

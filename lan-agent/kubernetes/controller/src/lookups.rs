@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use decisions::{
-    answer::{Answers, Entry, Response},
+    answer::{Answer, Answers, Entry, Response},
     evidence::ANSWER_INTERVAL,
     names,
     view::ServiceView,
@@ -11,7 +11,6 @@ use decisions::{
 use futures::future::join_all;
 use serde::de::IgnoredAny;
 use tokio::{
-    net::lookup_host,
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
 };
@@ -27,8 +26,6 @@ const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The duration of a blocking query whose answer has only the local pods, and so needs no fresh evidence.
 const IDLE_WAIT: Duration = Duration::from_secs(30);
-
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The servers remember a lookup for an hour.
 const TAG_LOOKUP_INTERVAL: Duration = Duration::from_secs(600);
@@ -79,7 +76,14 @@ pub(crate) async fn follow_standby(
         for name in names {
             let path = format!("/v1/health/service/{name}?passing&standby&stale");
             match context.causeway.get_in_background::<Vec<Entry>>(&path).await {
-                Ok(reply) => record(context, &standby, &name, reply).await,
+                Ok(reply) => {
+                    // Addresses that DNS has returned a minute ago would not justify a move, so none are kept.
+                    let mut answer = Answer::default();
+                    let now = context.now();
+                    let (response, resolved) = resolve(context, reply).await;
+                    answer.record_response(response, resolved, now);
+                    standby.send_modify(|all| _ = all.insert(name, answer));
+                }
                 // `follow` reports servers that do not respond.
                 Err(_) => is_settled = false,
             }
@@ -109,7 +113,11 @@ async fn follow(
             Ok(reply) => {
                 next_index = reply.index;
                 warnings.set(view, None);
-                record(context, answers, name, reply).await;
+                let now = context.now();
+                let (response, resolved) = resolve(context, reply).await;
+                answers.send_modify(|all| {
+                    all.entry(name.into()).or_default().record_response(response, resolved, now);
+                });
             }
             Err(error) => {
                 let now = context.now();
@@ -131,29 +139,15 @@ async fn follow(
     }
 }
 
-async fn record(
+/// Returns the response with the addresses of its host names.
+async fn resolve(
     context: &Context,
-    answers: &watch::Sender<Answers>,
-    name: &str,
     Reply { value, age, is_unconfirmed, .. }: Reply<Vec<Entry>>,
-) {
-    let now = context.now();
+) -> (Response, BTreeMap<String, Vec<IpAddr>>) {
     let response = Response { entries: value, is_unconfirmed, age };
-    let resolved = join_all(response.host_names().into_iter().map(resolve)).await;
-    let resolved = BTreeMap::from_iter(resolved.into_iter().flatten());
-    answers.send_modify(|all| {
-        all.entry(name.into()).or_default().record_response(response, resolved, now);
-    });
-}
-
-/// Returns the host with its addresses; `None` if DNS does not answer, or knows no address.
-async fn resolve(host: &str) -> Option<(String, Vec<IpAddr>)> {
-    // With the last dot, the name is not tried in all search domains of the cluster first.
-    let absolute = format!("{}.", host.trim_end_matches('.'));
-    let found = timeout(RESOLVE_TIMEOUT, lookup_host((absolute, 0))).await.ok()?.ok()?;
-    let mut ips = Vec::from_iter(found.map(|address| address.ip().to_canonical()));
-    ips.sort_unstable();
-    Some((host.to_owned(), ips))
+    let hosts = response.host_names().into_iter();
+    let resolved = join_all(hosts.map(|host| context.resolver.resolve(host))).await;
+    (response, resolved.into_iter().flatten().collect())
 }
 
 /// Tells the servers that callers here depend on the local instances, by looking up a tag that only these

@@ -19,6 +19,7 @@ mod lookups;
 mod metrics;
 mod policies;
 mod renewal;
+mod resolver;
 mod secrets;
 mod supervisor;
 mod watches;
@@ -53,7 +54,7 @@ const USAGE: &str = "Usage: causeway-controller COMMAND
 The Helm chart runs these commands: see docs/start/kubernetes.md.";
 
 /// Threads for DNS. When a server restarts, thousands of lookups reconnect at once.
-const RESOLVER_THREADS_MAX: usize = 4;
+const RESOLVER_THREADS_MAX: usize = 8;
 
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -3,7 +3,7 @@
 //! The parts run side by side. So imports continue while the catalog cannot be written, and a
 //! new Service gets its selector while the Causeway servers are down.
 
-use std::{collections::BTreeSet, mem, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use decisions::{
     answer::Answers,
@@ -11,7 +11,7 @@ use decisions::{
     export::{self, Instances},
     import::{self, Import},
     names::{self, ObjectKey},
-    routing::{self, Write},
+    routing,
     view::ServiceView,
 };
 use tokio::{
@@ -61,7 +61,8 @@ pub(crate) async fn run(
     let (exported_sender, exported) = watch::channel(Arc::default());
     let (answers_sender, answers) = watch::channel(Answers::new());
     let (standby_sender, standby) = watch::channel(Answers::new());
-    let (blocked_sender, is_blocked) = watch::channel(false);
+    // `None` until the standby instances have been checked.
+    let (blocked_sender, is_blocked) = watch::channel(None);
     let observations =
         Observations { input: input.clone(), answers, standby, export: status.subscribe() };
     tokio::select! {
@@ -75,7 +76,7 @@ pub(crate) async fn run(
 async fn export(
     context: &Context,
     mut input: watch::Receiver<Input>,
-    mut is_blocked: watch::Receiver<bool>,
+    mut is_blocked: watch::Receiver<Option<bool>>,
     exported: watch::Sender<Arc<ServiceView>>,
     status: watch::Sender<ExportStatus>,
 ) {
@@ -84,12 +85,16 @@ async fn export(
     let mut backoff = Backoff::default();
     loop {
         let Input { mut view, snapshot, .. } = input.borrow_and_update().clone();
-        if *is_blocked.borrow_and_update() {
-            Arc::make_mut(&mut view).is_blocked = true;
-        }
+        let is_known_blocked = *is_blocked.borrow_and_update();
         let wanted = snapshot.map(|snapshot| {
+            let datacenter = &context.rules.datacenter;
             registration.compare_with(&snapshot, &view.key);
-            export::decide(&view, &context.rules.datacenter, &registration.instances)
+            // The marker of an earlier leader stays until this one knows better.
+            let was_blocked = export::has_marker(&registration.instances, &view.key, datacenter);
+            if is_known_blocked.unwrap_or(was_blocked) {
+                Arc::make_mut(&mut view).is_blocked = true;
+            }
+            export::decide(&view, datacenter, &registration.instances)
         });
 
         match wanted {
@@ -186,7 +191,11 @@ impl Registration {
     }
 }
 
-async fn route(context: &Context, mut observed: Observations, is_blocked: watch::Sender<bool>) {
+async fn route(
+    context: &Context,
+    mut observed: Observations,
+    is_blocked: watch::Sender<Option<bool>>,
+) {
     let [mut settings, mut policy, mut rejections, mut doubts, mut failures] =
         ["Misconfigured", "PolicyNotApplied", "InstanceRejected", "KeptLocal", "UpdateFailed"]
             .map(|reason| context.events.warnings(reason));
@@ -210,7 +219,11 @@ async fn route(context: &Context, mut observed: Observations, is_blocked: watch:
         let result = Box::pin(write(context, &view, import.as_ref(), &backoff)).await;
         backoff.record(&result);
         let blocks = outlook.is_blocked || backoff.is_persistent();
-        is_blocked.send_if_modified(|is_blocked| mem::replace(is_blocked, blocks) != blocks);
+        let knows_standby =
+            view.names().iter().all(|name| observed.standby.borrow().contains_key(name));
+        if blocks || knows_standby || is_blocked.borrow().is_some() {
+            is_blocked.send_if_modified(|known| known.replace(blocks) != Some(blocks));
+        }
 
         settings.set(&view, view.warnings.clone());
         policy.set(&view, policy_warnings);
@@ -247,12 +260,11 @@ async fn write(
 ) -> Result<()> {
     let Some(service) = &view.service else { return Ok(()) };
     for write in routing::decide(view, import) {
-        let is_slice = matches!(write, Write::ApplySlice(_));
-        let Err(error) = context.kubernetes.write(service, write).await else { continue };
+        let Err(error) = context.kubernetes.write(service, write.clone()).await else { continue };
 
-        if let Some(import) = import.filter(|_| is_slice && backoff.is_persistent()) {
-            for write in routing::retreat(view, import) {
-                context.kubernetes.write(service, write).await?;
+        if let Some(import) = import.filter(|_| backoff.is_persistent()) {
+            for fallback in routing::retreat(view, import, &write) {
+                context.kubernetes.write(service, fallback).await?;
             }
         }
         return Err(error);

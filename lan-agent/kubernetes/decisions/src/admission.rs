@@ -113,7 +113,7 @@ impl Admission<'_> {
 
         let mut ips = match entry.address() {
             Some(address) => vec![address.ip()],
-            None => answer.hosts.get(entry.host()).ok_or(Rejection::Unresolved)?.clone(),
+            None => answer.hosts.get(entry.host()).ok_or(Rejection::Unresolved)?.0.clone(),
         };
         ips.retain(|ip| match self.family {
             AddressType::IPv4 => ip.is_ipv4(),

@@ -26,8 +26,8 @@ pub type Answers = BTreeMap<String, Answer>;
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Answer {
     pub entries: Vec<Entry>,
-    /// The IP addresses of the host names in `entries`.
-    pub hosts: BTreeMap<String, Vec<IpAddr>>,
+    /// The IP addresses of the host names in `entries`, and when DNS last returned them.
+    pub hosts: BTreeMap<String, (Vec<IpAddr>, Duration)>,
     pub state: AnswerState,
     pub failing_since: Option<Duration>,
 }
@@ -91,31 +91,29 @@ pub struct Weights {
 
 impl Answer {
     /// `resolved` has the host names of the response that DNS knows. The other ones keep their last
-    /// addresses, which makes the answer unconfirmed.
+    /// addresses, and the answer is as old as these.
     pub fn record_response(
         &mut self,
         response: Response,
         mut resolved: BTreeMap<String, Vec<IpAddr>>,
         now: Duration,
     ) {
-        let mut is_unconfirmed = response.is_unconfirmed;
-        for host in response.host_names() {
-            if let Some(last) = self.hosts.remove(host).filter(|_| !resolved.contains_key(host)) {
-                resolved.insert(host.into(), last);
-                is_unconfirmed = true;
-            }
-        }
+        let addresses = |host: &str| {
+            let known = resolved.remove(host).map(|ips| (ips, now)).or(self.hosts.remove(host))?;
+            Some((host.to_owned(), known))
+        };
+        self.hosts = response.host_names().into_iter().filter_map(addresses).collect();
+        let resolved_at = self.hosts.values().map(|(_, at)| *at).min().unwrap_or(now);
 
-        self.state = match self.state {
-            AnswerState::Empty { .. } if response.entries.is_empty() => self.state,
+        self.state = match (self.state, now.checked_sub(response.age)) {
+            (AnswerState::Empty { .. }, _) if response.entries.is_empty() => self.state,
             _ if response.entries.is_empty() => AnswerState::Empty { since: now },
-            _ if is_unconfirmed => AnswerState::Unconfirmed,
-            _ => now
-                .checked_sub(response.age)
-                .map_or(AnswerState::Unconfirmed, |at| AnswerState::Confirmed { at }),
+            (_, Some(at)) if !response.is_unconfirmed => {
+                AnswerState::Confirmed { at: at.min(resolved_at) }
+            }
+            _ => AnswerState::Unconfirmed,
         };
         self.entries = response.entries;
-        self.hosts = resolved;
         self.failing_since = None;
     }
 
@@ -131,7 +129,12 @@ impl Answer {
         match self.state {
             AnswerState::Missing => false,
             AnswerState::Empty { since } => now >= since + EMPTY_ANSWER_DELAY,
-            AnswerState::Unconfirmed | AnswerState::Confirmed { .. } => true,
+            AnswerState::Unconfirmed | AnswerState::Confirmed { .. } => {
+                let awaits_dns = |entry: &Entry| {
+                    entry.host_name().is_some_and(|name| !self.hosts.contains_key(name))
+                };
+                !self.entries.iter().all(awaits_dns)
+            }
         }
     }
 
@@ -144,8 +147,7 @@ impl Answer {
 impl Response {
     /// Returns the addresses that have to be resolved, such as the names of load balancers on AWS.
     pub fn host_names(&self) -> BTreeSet<&str> {
-        let hosts = self.entries.iter().map(Entry::host);
-        hosts.filter(|host| host.parse::<IpAddr>().is_err() && *host != PENDING_ADDRESS).collect()
+        self.entries.iter().filter_map(Entry::host_name).collect()
     }
 }
 
@@ -153,6 +155,10 @@ impl Entry {
     pub(crate) fn host(&self) -> &str {
         let address = &self.service.record.address;
         if address.is_empty() { &self.node.address } else { address }
+    }
+
+    fn host_name(&self) -> Option<&str> {
+        Some(self.host()).filter(|host| host.parse::<IpAddr>().is_err() && *host != PENDING_ADDRESS)
     }
 
     /// Returns `None` if the instance has a host name.

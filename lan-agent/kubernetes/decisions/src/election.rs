@@ -6,8 +6,11 @@
 use std::time::Duration;
 
 pub const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-pub const RENEW_DEADLINE: Duration = Duration::from_secs(10);
-pub const LEASE_DURATION: Duration = Duration::from_secs(15);
+pub const RENEW_DEADLINE: Duration = Duration::from_secs(9);
+
+/// Shorter than the usual 15 s. After a crash, the other replica has to take over, list the objects and
+/// renew the lease on the exports within the 20 s for which that lease lasts.
+pub const LEASE_DURATION: Duration = Duration::from_secs(11);
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LeaseState {

@@ -111,7 +111,7 @@ pub enum Doubt {
     NotExported,
     #[error("its lookups keep failing")]
     LookupFails,
-    #[error("the servers have no recent news of the other instances")]
+    #[error("the servers or DNS have no recent news of the other instances")]
     Outdated,
     #[error("the other instances are unconfirmed")]
     Unconfirmed,

@@ -152,6 +152,11 @@ pub fn after_refusal(key: &ObjectKey, datacenter: &str) -> Instances {
     export.instances
 }
 
+/// Tells whether the Service `key` is registered as one that cannot be drained.
+pub fn has_marker(registered: &Instances, key: &ObjectKey, datacenter: &str) -> bool {
+    registered.contains_key(&format!("{key}/{}", names::undrainable_tag(datacenter)))
+}
+
 /// Returns the registered pods that are still ready. Without valid annotations, no pod can be added, but
 /// a dead one must not stay healthy.
 fn still_ready(view: &ServiceView, registered: &Instances) -> Instances {

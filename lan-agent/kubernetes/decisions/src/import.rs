@@ -112,6 +112,18 @@ pub fn outlook(
     outlook
 }
 
+/// Returns slices with all ready pods, for a Service that cannot be attached to them.
+pub(crate) fn own_pods(view: &ServiceView) -> Import {
+    let mut import = Import { detach: true, ..Import::default() };
+    let Some(service) = &view.service else { return import };
+    for port in &service.spec.ports {
+        let ready = view.pods(&port.name).into_iter().filter(|(_, pod)| pod.is_ready);
+        let endpoints = ready.map(|(address, pod)| (address, pod.endpoint.clone())).collect();
+        import.slices.extend(slices(service, port, endpoints));
+    }
+    import
+}
+
 fn doubt(
     view: &ServiceView,
     answers: &Answers,

@@ -5,18 +5,18 @@
 //! back:  attach the selector ──▶ Kubernetes lists the pods again ──▶ delete the imported slices
 //! ```
 //!
-//! The caller stops at the first write that fails, and [`retreat`]s if that was a slice. No progress is stored: each step follows from the
+//! The caller stops at the first write that fails, and [`retreat`]s if that lasts. No progress is stored: each step follows from the
 //! objects, so another replica can continue at any point.
 
 use crate::{
     companions,
-    import::Import,
+    import::{self, Import},
     names::DETACHED_LABEL,
     objects::{EndpointSlice, Labels, Service},
     view::{Mode, ServiceView, pods_in},
 };
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum Write {
     ApplySlice(Box<EndpointSlice>),
     DeleteSlice(String),
@@ -72,15 +72,27 @@ pub fn decide(view: &ServiceView, import: Option<&Import>) -> Vec<Write> {
     writes
 }
 
-/// Returns the writes for a Service whose slices Kubernetes keeps rejecting. Its ready pods get the traffic
-/// again, and the slices that are out of date are deleted.
-pub fn retreat(view: &ServiceView, import: &Import) -> Vec<Write> {
-    if !view.has_ready_pods() {
-        return Vec::new();
+/// Returns the writes that still get the traffic to the ready pods while Kubernetes keeps rejecting one
+/// write of `import`.
+pub fn retreat(view: &ServiceView, import: &Import, rejected: &Write) -> Vec<Write> {
+    match rejected {
+        // The slices that are out of date go, and the selector takes over.
+        Write::ApplySlice(_) if view.has_ready_pods() => {
+            let mut slices = import.slices.clone();
+            slices.retain(|wanted| {
+                view.imported_slices().any(|existing| is_current(existing, wanted))
+            });
+            decide(view, Some(&Import { slices, ..Import::default() }))
+        }
+        // A new selector may find ready pods.
+        Write::ApplySlice(_) => decide(view, None),
+        // The Service stays detached, so its slices have to list the pods.
+        Write::SetSelector(_) if view.has_ready_pods() && !import.detach => {
+            let is_detached = view.service.as_ref().is_some_and(|service| service.is_detached());
+            if is_detached { decide(view, Some(&import::own_pods(view))) } else { Vec::new() }
+        }
+        _ => Vec::new(),
     }
-    let mut slices = import.slices.clone();
-    slices.retain(|wanted| view.imported_slices().any(|existing| is_current(existing, wanted)));
-    decide(view, Some(&Import { slices, ..Import::default() }))
 }
 
 fn companion_writes(view: &ServiceView) -> Vec<Write> {

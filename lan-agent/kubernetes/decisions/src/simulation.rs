@@ -34,7 +34,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(45);
 const SERVER_LEASE_TIME: Duration = Duration::from_secs(20);
 
 /// From the crash of a leader until the other replica has taken over, at worst.
-const TAKEOVER_TIME: Duration = Duration::from_secs(19);
+const TAKEOVER_TIME: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Fault {
@@ -51,9 +51,11 @@ enum Fault {
     /// `web-local` is deleted, and cannot be created.
     CompanionQuota,
     SliceWrites,
+    /// A webhook rejects all changes of Services.
+    SelectorWrites,
 }
 
-const FAULTS: [Fault; 9] = [
+const FAULTS: [Fault; 10] = [
     Fault::Servers,
     Fault::Majority,
     Fault::Gateway,
@@ -63,6 +65,7 @@ const FAULTS: [Fault; 9] = [
     Fault::Token,
     Fault::CompanionQuota,
     Fault::SliceWrites,
+    Fault::SelectorWrites,
 ];
 
 /// The objects of one cluster, and which pods run in it.
@@ -133,6 +136,7 @@ impl Kubernetes {
         for write in writes {
             match (write, fault) {
                 (rejected @ Write::ApplySlice(_), Some(Fault::SliceWrites))
+                | (rejected @ Write::SetSelector(_), Some(Fault::SelectorWrites))
                 | (rejected @ Write::ApplyCompanion(_), Some(Fault::CompanionQuota)) => {
                     return Some(rejected);
                 }
@@ -263,8 +267,8 @@ impl Site {
         let evidence = Evidence { now, confirmation, export: controller.export };
         let import = import::decide(&view, &controller.answers, &rules, evidence);
         let rejected = self.kubernetes.apply(routing::decide(&view, import.as_ref()), self.fault);
-        if let (Some(Write::ApplySlice(_)), Some(import)) = (rejected, import) {
-            self.kubernetes.apply(routing::retreat(&view, &import), self.fault);
+        if let (Some(rejected), Some(import)) = (rejected, import) {
+            self.kubernetes.apply(routing::retreat(&view, &import, &rejected), self.fault);
         }
         self.controller = Some(controller);
     }

@@ -637,6 +637,31 @@ fn a_load_balancer_with_only_a_host_name_is_exported_and_imported() {
 }
 
 #[test]
+fn a_failure_of_dns_ends_a_drain_only_when_it_lasts_and_then_blocks_drains() {
+    let view = Fixture::drained().view();
+    let balancer = [entry("dc2", "balancer.example")];
+    let mut answers = answers(&balancer);
+    for (seconds, is_drained) in [(10, true), (30, false)] {
+        let now = Duration::from_secs(seconds);
+        let response = Response { entries: balancer.to_vec(), ..Response::default() };
+        answers.get_mut("web").unwrap().record_response(response, [].into(), now);
+        let evidence = Evidence { now, ..Fixture::new().evidence };
+        assert_eq!(import::decide(&view, &answers, &rules(), evidence).unwrap().detach, is_drained);
+        assert_eq!(
+            import::outlook(&view, [&answers; 2], &rules(), evidence).is_blocked,
+            !is_drained
+        );
+    }
+}
+
+#[test]
+fn imports_stay_while_a_new_leader_cannot_resolve_their_host_name() {
+    let mut fixture = Fixture::drained();
+    fixture.set_endpoints("web-local", Value::Null);
+    assert!(fixture.step(&[entry("dc2", "unknown.example")]).is_empty());
+}
+
+#[test]
 fn a_service_without_its_companion_is_exported_and_fails_over() {
     let mut fixture = Fixture::new();
     fixture.cluster.update_services(Change::Deleted(service("web-local", json!({}))));
@@ -664,7 +689,7 @@ fn a_lease_expires_after_its_last_observed_renewal() {
     };
     assert!(!may_acquire("first", "1", 100));
     assert!(!may_acquire("first", "2", 110));
-    assert!(!may_acquire("first", "2", 124));
-    assert!(may_acquire("first", "2", 125));
+    assert!(!may_acquire("first", "2", 120));
+    assert!(may_acquire("first", "2", 121));
     assert!(may_acquire("", "3", 126));
 }

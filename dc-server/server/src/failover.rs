@@ -38,9 +38,9 @@
 //! 2. On the leader, `task.rs` asks `returns/service_records.rs` for the records of `web`. `returns/progress.rs` lowers
 //!    the stored ceiling of dc1 to 0, and `returns/changes.rs` writes it through Raft.
 //! 3. The instances recover. The lookups stay in dc2, because `decision/candidate.rs` reads the stored ceiling, which is
-//!    now the lowest limit. `reports/forecast/pending_return.rs` tells operators what the return waits for.
+//!    now the lowest limit; dc1 only answers if no other target can. `reports/forecast/pending_return.rs` tells operators what the return waits for.
 //! 4. If the return is manual, it waits until `returns/requests.rs` has stored the permission of an operator.
-//! 5. After the hold-down time, `returns/progress.rs` raises the stored ceiling in ten steps. Each step is a write, which
+//! 5. After the hold-down time, `returns/progress.rs` raises the stored ceiling in steps of 10 %. Each step is a write, which
 //!    wakes the blocking queries (`answers/monitor.rs`), and which `reports/moves.rs` announces.
 //! 6. At 100 %, the leader removes the ceiling. If dc1 fails during the steps or soon after them, its next hold-down time
 //!    is twice as long.

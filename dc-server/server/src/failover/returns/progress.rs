@@ -1,15 +1,17 @@
 //! Decides on the stored ceilings of a service's targets. Pure functions, called by the leader
 //! ([`crate::failover::task`]). A target is the instances of a service in one datacenter, and its ceiling is
-//! the percentage of its lookups that it accepts. A target is complete when it has recovered enough
-//! to take lookups back. Points in time count from the start of the server.
+//! the percentage of its lookups that it accepts. A target is complete when it meets `min_healthy` and
+//! `return_healthy` again ([`TargetStatus::is_complete`]). Points in time count from the start of the server.
 //!
 //! ```text
-//!                           operator, if the        complete for the           ten steps
+//!                           operator, if the        complete for the           steps of 10 %
 //! the ceiling               return is manual        hold-down time
 //! falls at once ──▶ Waiting ───────────────▶ Permitted ───────────▶ Rising ──────────▶ removed at 100 %
 //!                      ▲                         │                     │
 //!                      └─────────────────────────┴─────────────────────┘ a setback during the return
 //! ```
+//!
+//! An automatic return goes from Waiting straight to Rising.
 //!
 //! A ceiling is only stored if it moves lookups. A drain only lowers the stored ceiling of a target
 //! that is not complete, because a drain returns in steps of its own. If a target fails again
@@ -17,8 +19,10 @@
 //! lowered needs no permission, and is no relapse.
 //!
 //! Errors that proxies report can also move lookups away, in steps. If such a move takes a step
-//! back, the ceiling rises at once, because the targets that received the lookups are overloaded. So it does if the comparison
-//! finds that these targets have collapsed.
+//! back, the ceiling rises at once, because the targets that received the lookups are overloaded.
+//!
+//! The ceiling of a complete target also rises at once if its lookups overload a target that has collapsed
+//! ([`TargetStatus::is_urgent`]), unless it waits for an operator.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -128,7 +132,10 @@ pub fn needs_permission(policy: &FailoverPolicy, stored: &StoredCeiling) -> bool
 pub fn permit_return(Candidate { stored, status, .. }: &Candidate) -> Option<StoredCeiling> {
     let stored = stored.clone()?;
     let registered = if status.reachable { status.count.total_weight } else { u64::MAX };
-    let phase = ReturnPhase::from_flags(stored.phase == ReturnPhase::Rising, true);
+    let phase = match stored.phase {
+        ReturnPhase::Waiting | ReturnPhase::Permitted => ReturnPhase::Permitted,
+        ReturnPhase::Rising => ReturnPhase::Rising,
+    };
     Some(StoredCeiling { normal: stored.normal.min(registered), phase, relapses: 0, ..stored })
 }
 
@@ -261,7 +268,9 @@ impl Timers<'_> {
 
         match next.cause {
             _ if limit <= next.percent || !is_complete => {
-                next.phase = ReturnPhase::from_flags(false, next.phase != ReturnPhase::Waiting);
+                if next.phase == ReturnPhase::Rising {
+                    next.phase = ReturnPhase::Permitted;
+                }
             }
             _ if status.evidence == Evidence::Awaited => {}
             CeilingCause::Errors => next.percent = limit,

@@ -81,7 +81,7 @@ fn permit(view: &FederationView, service: &FoldedKey, changes: &mut RecordChange
     let mut sizes = view.sizes(service).cloned().unwrap_or_default();
     let mut ceilings = Vec::new();
     for scope in [LookupScope::default()].into_iter().chain(sizes.scopes.clone()) {
-        // The leader drops a scope that has become invalid.
+        // A scope that has become invalid has no plan or no targets. The leader would drop its records, too.
         let subject = scope::subject(service, &scope);
         let Ok(Some((plan, _))) = plan_subject(view, &subject) else { continue };
         for candidate in Targets::new(view, &plan, &subject).all().unwrap_or_default() {

@@ -265,7 +265,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let started = tokio::time::Instant::now();
         self.request(|reply| {
             // The receiver is gone if the run has ended.
-            WriterRequest::SaveVote(*vote, Box::new(move || reply.send(()).unwrap_or_default()))
+            WriterRequest::SaveVote(*vote, Box::new(move || _ = reply.send(())))
         })
         .await?;
         if let Some(pace) = &self.pace {
@@ -331,10 +331,8 @@ mod tests {
 
     async fn append(log: &LogStore, ids: impl IntoIterator<Item = LogId>) -> io::Result<()> {
         let entries = ids.into_iter().map(|id| LogEntry::new(id, EntryPayload::Blank)).collect();
-        log.request(|reply| {
-            WriterRequest::Append(entries, Box::new(move || reply.send(()).unwrap_or_default()))
-        })
-        .await
+        log.request(|reply| WriterRequest::Append(entries, Box::new(move || _ = reply.send(()))))
+            .await
     }
 
     /// Starts a log that has entries of term 3 up to index 7, and of term 5 up to `last_index`.

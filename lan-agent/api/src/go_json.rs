@@ -31,7 +31,7 @@ pub fn write_text(out: &mut Vec<u8>, text: &str) {
 pub fn to_string(value: &(impl Serialize + ?Sized)) -> String {
     let mut out = Vec::new();
     write(&mut out, value);
-    String::from_utf8(out).unwrap_or_default()
+    String::from_utf8(out).expect("JSON is UTF-8")
 }
 
 /// Writes a duration as text, such as `1m30s`.

@@ -161,8 +161,8 @@ impl ResponseCache {
             && response.headers().get(KNOWN_LEADER).is_some_and(|it| it == "true");
         let Some(source) = source.lock().take().filter(|_| is_wanted) else { return response };
         let (head, body) = response.into_parts();
-        // It is in memory. The copy does not hold on to a buffer or a permit.
-        let body = body.collect().await.map(|it| it.to_bytes().to_vec()).unwrap_or_default().into();
+        // The copy does not hold on to a buffer or a permit.
+        let body = body.collect().await.expect("the body is in memory").to_bytes().to_vec().into();
         let cached =
             CachedResponse { request, source, status: head.status, headers: head.headers, body };
         let response = cached.response();

@@ -116,8 +116,9 @@ impl GatewaySocket {
         *filled = 0;
         let received = self.socket.try_io(Interest::READABLE, || {
             let mut buffers = bytes.chunks_exact_mut(BUFFER_LEN);
-            let mut slices: [IoSliceMut<'_>; BATCH] =
-                array::from_fn(|_| IoSliceMut::new(buffers.next().unwrap_or_default()));
+            let mut slices: [IoSliceMut<'_>; BATCH] = array::from_fn(|_| {
+                IoSliceMut::new(buffers.next().expect("each slot of a batch has a buffer"))
+            });
             self.state.recv((&self.socket).into(), &mut slices, metas)
         });
         match received {

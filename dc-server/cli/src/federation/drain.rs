@@ -76,7 +76,7 @@ pub(crate) const RETURN: CliCommand = CliCommand {
     usage: "[options] DATACENTER",
     arguments: ArgumentCount::One,
     help: "Lets the lookups of a drained datacenter return in steps. The steps wait until half of\n\
-           its services have enough healthy instances. The status of the drain shows what is missing.\n\n    \
+           its services have enough healthy instances. The drain's status shows what is missing.\n\n    \
            $ % federation return -over=10m dc2",
     flags: flags! {
         "over=duration" => "How long it takes until all lookups have returned. By default, as long as the drain.",

@@ -5,7 +5,7 @@
 
 use api::catalog::Text;
 use serde::{Deserialize, Serialize};
-use topology::Datacenter;
+use topology::{Datacenter, letter_case::is_same_name};
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Forecast"))]
@@ -149,6 +149,9 @@ pub struct Answers {
     /// Whether these callers use a prepared query that leads to the service.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub queried: bool,
+    /// Whether these callers reach a passing instance without a lookup. Only if their datacenter is in `lose`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub local_callers: bool,
     /// The shares of the last hour. Only with `service` and without `lose`, for a service with a policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<ShareHistory>,
@@ -418,6 +421,15 @@ impl ServiceReport {
     /// Returns the lookups of the whole service from a datacenter.
     pub fn callers_in(&self, dc: &str) -> Option<&CallerReport> {
         self.callers.iter().find(|caller| caller.datacenter.as_str() == dc)
+    }
+
+    /// Returns the instances of the service in a datacenter whose lease has expired.
+    pub fn expired_lease(&self, dc: &Datacenter) -> Option<&UnconfirmedInstances> {
+        self.all_lookups().flat_map(|caller| &caller.answers.unconfirmed).find(|group| {
+            group.lease_expired
+                && group.datacenter == *dc
+                && is_same_name(&group.service, &self.service)
+        })
     }
 }
 

@@ -21,7 +21,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use serde::{Deserialize, Serialize};
 use topology::Datacenter;
 
-pub use confirmation::{LEASE_META_KEY, LEASE_TIME, Trust, Unconfirmed};
+pub use confirmation::{LEASE_META_KEY, LEASE_TIME, LOCAL_CALLERS_META_KEY, Trust, Unconfirmed};
 pub use fields::{CheckView, EmptyValues, Field, FieldValue, NodeView, to_json, write_fields};
 pub use proxy::ServiceProxy;
 pub use service::{

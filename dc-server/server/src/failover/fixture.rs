@@ -86,6 +86,23 @@ impl TestFederation {
         }
     }
 
+    /// Sets the metadata `causeway-local-callers` of the first instance that [`Self::register`] has added for a service
+    /// and a tag.
+    pub(super) fn set_local_callers(&mut self, dc: usize, (name, tag): (&str, &str), value: &str) {
+        let mut registration = Registration::default();
+        registration.node.name = format!("{name}-{tag}-0").into();
+        registration.service = Some(CatalogService {
+            id: name.into(),
+            name: name.into(),
+            tags: [tag.into()].into_iter().collect(),
+            meta: [(api::catalog::LOCAL_CALLERS_META_KEY.into(), value.into())]
+                .into_iter()
+                .collect(),
+            ..CatalogService::default()
+        });
+        apply(&mut self.states[dc - 1], &WriteOp::Register(Arc::new(registration)));
+    }
+
     /// Adds a sidecar with this field `Proxy` to a datacenter.
     pub(super) fn register_proxy(&mut self, dc: usize, proxy: &Value) {
         let name = format!("{}-proxy", proxy["DestinationServiceName"].as_str().unwrap());

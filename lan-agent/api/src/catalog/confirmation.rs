@@ -13,6 +13,10 @@ use super::{CatalogNode, Text};
 /// The key in the metadata of a node that names its lease.
 pub const LEASE_META_KEY: &str = "causeway-lease";
 
+/// The key in the metadata of an instance whose value `true` says that callers in its own datacenter reach it without a
+/// lookup. The program that registers the instance removes the key when it has moved these callers.
+pub const LOCAL_CALLERS_META_KEY: &str = "causeway-local-callers";
+
 /// How long a lease lasts after a renewal.
 pub const LEASE_TIME: Duration = Duration::from_secs(20);
 

@@ -16,25 +16,38 @@ use crate::{
     },
 };
 
-/// Returns the lookups of the drain's services that the drained datacenter still answers, the
-/// accepted ones last. Internal services are left out. `report` must be the forecast for the loss
-/// of that datacenter.
+/// Returns the lookups of the drain's services that the drained datacenter still answers, and the services whose local
+/// callers may not have moved. The accepted ones come last. Internal services are left out. `report` must be the
+/// forecast for the loss of that datacenter.
 ///
 /// A lookup is accepted if no drain could move it, an operator has accepted or overridden the
 /// finding `nowhere:SERVICE`, and the drain is not suspended for the service.
 pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<RemainingLookup> {
-    let dc = &drain.datacenter;
-    let rule = ReadinessRule::Nowhere;
-    let stays = report.callers().filter(|(service, caller)| {
-        caller.answers.uses(dc.as_str()) && drain.selects(service) && !is_internal_service(service)
-    });
+    let drained = report
+        .services
+        .iter()
+        .filter(|report| drain.selects(&report.service) && !is_internal_service(&report.service));
 
-    let lookups = stays.map(|(service, caller)| {
+    let mut lookups = Vec::new();
+    for service in drained {
+        let mut of_service = answered_lookups(drain, service);
+        add_local_callers(drain, service, &mut of_service);
+        lookups.append(&mut of_service);
+    }
+    lookups.sort_by_key(|lookup| lookup.accepted);
+    lookups
+}
+
+/// Returns the lookups of a service that the drained datacenter still answers.
+fn answered_lookups(drain: &DatacenterDrain, report: &ServiceReport) -> Vec<RemainingLookup> {
+    let dc = &drain.datacenter;
+    let service = &report.service;
+    let stays = report.all_lookups().filter(|caller| caller.answers.uses(dc.as_str()));
+
+    let lookups = stays.map(|caller| {
         let drained = caller.answers.drained.as_ref();
         let can_move = drained
             .is_some_and(|answer| answer.instances.iter().all(|group| group.datacenter != *dc));
-        let is_named = is_accepted(&drain.accepted, rule, service).is_some()
-            || drain.overrides.iter().any(|name| names_finding(name, rule, service));
         RemainingLookup {
             service: service.clone(),
             lookup: caller.answers.lookup.clone(),
@@ -46,14 +59,59 @@ pub fn remaining(drain: &DatacenterDrain, report: &FailoverReport) -> Vec<Remain
             } else {
                 caller.answers.reason.to_string()
             },
-            accepted: is_named && !can_move && !drain.is_suspended(service),
+            accepted: !can_move && may_stay(drain, service),
             would_fail: caller.datacenter != *dc && caller.answers.would_fail(),
         }
     });
+    lookups.collect()
+}
 
-    let mut lookups: Vec<RemainingLookup> = lookups.collect();
-    lookups.sort_by_key(|lookup| lookup.accepted);
-    lookups
+/// Adds the callers in the drained datacenter to the remaining `lookups` of a service, if the program that registers its
+/// instances has not confirmed their move. Such a program moves callers itself, so the answers to lookups prove nothing.
+fn add_local_callers(
+    drain: &DatacenterDrain,
+    report: &ServiceReport,
+    lookups: &mut Vec<RemainingLookup>,
+) {
+    let dc = &drain.datacenter;
+    let service = &report.service;
+    let row = |reason: &str, accepted: bool| RemainingLookup {
+        service: service.clone(),
+        lookup: String::new(),
+        callers: dc.clone(),
+        reason: reason.to_owned(),
+        accepted,
+        would_fail: false,
+    };
+
+    let rule = ReadinessRule::Unconfirmed;
+    let awaits_lease = report.expired_lease(dc).is_some()
+        && !is_named(drain, rule, service)
+        && !drain.overrides.iter().any(|name| name == rule.as_str());
+    let has_local_callers =
+        report.callers_in(dc.as_str()).is_some_and(|caller| caller.answers.local_callers);
+
+    if awaits_lease && lookups.iter().all(|lookup| lookup.accepted) {
+        // `nowhere:SERVICE` does not cover a lease, so the new row replaces an accepted one for the same callers.
+        lookups.retain(|lookup| lookup.callers != *dc || !lookup.lookup.is_empty());
+        lookups
+            .push(row("the lease of the program that registers its instances has expired", false));
+    } else if has_local_callers && lookups.is_empty() {
+        let reason =
+            "the program that registers its instances has not moved their local callers yet";
+        lookups.push(row(reason, may_stay(drain, service)));
+    }
+}
+
+/// Returns whether the callers of a service that a drain cannot move are accepted.
+fn may_stay(drain: &DatacenterDrain, service: &str) -> bool {
+    is_named(drain, ReadinessRule::Nowhere, service) && !drain.is_suspended(service)
+}
+
+/// Returns whether an operator has accepted or overridden the finding `RULE:SERVICE`.
+fn is_named(drain: &DatacenterDrain, rule: ReadinessRule, service: &str) -> bool {
+    is_accepted(&drain.accepted, rule, service).is_some()
+        || drain.overrides.iter().any(|name| names_finding(name, rule, service))
 }
 
 /// Returns whether all `remaining` lookups are accepted, and every datacenter that must confirm the drain has
@@ -176,6 +234,59 @@ mod tests {
         let accepted: Vec<_> = found.iter().map(|it| (&*it.service, it.accepted)).collect();
         assert_eq!(accepted, [("web", false), ("batch", true)]);
         assert!(!is_drained(&drain, &found, &report));
+    }
+
+    /// `web` runs in dc1 and dc2.
+    fn with_web() -> TestFederation {
+        let mut federation = TestFederation::new(2);
+        federation.register(1, "web", "a", 2, 0);
+        federation.register(2, "web", "a", 2, 0);
+        federation
+    }
+
+    /// Returns for each remaining lookup whether it is accepted, after the last step of a drain of dc2.
+    fn after_last_step(federation: &TestFederation, overrides: &[&str]) -> Vec<bool> {
+        let lost = [dc(2)];
+        let view = federation.views()[1].assume_drained(&lost);
+        let callers = [forecast(&view, None, &[], &lost).unwrap()];
+        let report = report(&lost, 2.0, &callers, &AvailableWeights::new(), Vec::new());
+        let overrides = overrides.iter().map(|name| (*name).to_owned()).collect();
+        let drain = DatacenterDrain { overrides, ..DatacenterDrain::new(dc(2)) };
+
+        let found = remaining(&drain, &report);
+        assert!(found.iter().all(|lookup| lookup.callers == dc(2) && !lookup.would_fail));
+        found.iter().map(|lookup| lookup.accepted).collect()
+    }
+
+    #[test]
+    fn a_service_remains_until_its_program_has_moved_the_local_callers() {
+        let mut federation = with_web();
+        federation.set_local_callers(1, ("web", "a"), "true");
+        assert!(after_last_step(&federation, &[]).is_empty());
+
+        federation.set_local_callers(2, ("web", "a"), "true");
+        assert_eq!(after_last_step(&federation, &["nowhere"]), [false]);
+        assert_eq!(after_last_step(&federation, &["nowhere:web"]), [true]);
+
+        federation.set_local_callers(2, ("web", "a"), "false");
+        assert!(after_last_step(&federation, &[]).is_empty());
+    }
+
+    #[test]
+    fn local_callers_add_no_row_for_a_service_that_remains_anyway() {
+        let mut federation = with_web();
+        federation.policy = None;
+        federation.set_local_callers(2, ("web", "a"), "true");
+        assert_eq!(after_last_step(&federation, &[]), [false]);
+    }
+
+    #[test]
+    fn a_service_remains_while_its_lease_has_expired() {
+        let mut federation = with_web();
+        federation.mark(2, ("web", "a"), 2, api::catalog::Unconfirmed::LeaseExpired);
+        assert_eq!(after_last_step(&federation, &["nowhere:web"]), [false]);
+        assert!(after_last_step(&federation, &["unconfirmed"]).is_empty());
+        assert!(after_last_step(&federation, &["unconfirmed:web"]).is_empty());
     }
 
     #[test]

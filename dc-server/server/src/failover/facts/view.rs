@@ -11,7 +11,8 @@ use std::{
 
 use api::{
     catalog::{
-        CONSUL_SERVICE, CatalogLookup, CheckStatus, LookupSubject, Selection, Text, Trust, fold,
+        CONSUL_SERVICE, CatalogLookup, CheckStatus, LOCAL_CALLERS_META_KEY, LookupSubject,
+        Selection, Text, Trust, fold,
     },
     config_entry::{SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER},
     failover_policy::{FailoverPolicy, InstanceCount},
@@ -311,6 +312,15 @@ impl FederationView {
             return Ok(count);
         }
         query::count(state, dc, lookup, self.trust(dc))
+    }
+
+    /// Returns whether the callers reach a passing instance of a service in their own datacenter without a lookup.
+    /// Unconfirmed instances count, too, because a program that has failed moves no callers.
+    pub fn has_local_callers(&self, service: &Text) -> Result<bool, RpcError> {
+        let Some(state) = self.state(self.home()) else { return Ok(false) };
+        let mut lookup = FailoverTarget::local(service.clone()).count_lookup(None);
+        lookup.selection.service_meta = [(LOCAL_CALLERS_META_KEY.into(), "true".into())].into();
+        Ok(query::count(state, self.home(), &lookup, Trust::LastResort)?.healthy > 0)
     }
 
     /// Returns the percentage of a service's lookups that a drain moves away from `dc`, for the

@@ -75,8 +75,10 @@ pub fn forecast(
 
     let names = service.map_or_else(|| view.service_names(), |name| BTreeSet::from([name.clone()]));
     let mut services: BTreeMap<String, ServiceForecast> = BTreeMap::new();
+    let is_home_lost = lost.contains(view.home());
     for name in &names {
-        let forecast = views.whole_service(name)?;
+        let mut forecast = views.whole_service(name)?;
+        forecast.answers.local_callers = is_home_lost && view.has_local_callers(name)?;
         if forecast.has_instances() {
             services.insert(name.to_lowercase(), forecast);
         }
@@ -194,6 +196,7 @@ impl ServiceForecast {
     fn has_instances(&self) -> bool {
         self.registered > 0
             || self.is_redirected_to_lost
+            || self.answers.local_callers
             || !self.answers.now.is_empty()
             || !self.answers.then.is_empty()
             || !self.answers.unconfirmed.is_empty()
@@ -318,6 +321,7 @@ impl Views<'_> {
             }),
             proxies: true,
             queried: false,
+            local_callers: false,
             history: None,
         })
     }
@@ -376,6 +380,7 @@ impl Views<'_> {
             drained,
             proxies: subject.is_connect(),
             queried: decision.query.is_some(),
+            local_callers: false,
             history: None,
         };
 

@@ -24,10 +24,10 @@ use crate::failover::{
 const DRAINED_USE_MIN: u8 = 50;
 
 /// Returns the findings that forbid a drain of `services`, or of all services if that list is
-/// empty. Lookups that would stay despite the drain are objections, too, and so are expired leases in the drained
-/// datacenter. Accepted findings never forbid a drain. Neither do findings about certificates or dependencies,
-/// because everything in a drained datacenter continues to run. Overridden objections are included: check them
-/// with `is_overridden`.
+/// empty. Lookups that would stay despite the drain are objections, too. Accepted findings never
+/// forbid a drain. Neither do findings about certificates or dependencies, because everything in a
+/// drained datacenter continues to run. Overridden objections are included: check them with
+/// `is_overridden`.
 pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Finding> {
     let is_drained = |name: &str| {
         services.is_empty() || services.iter().any(|service| is_same_name(service, name))
@@ -78,35 +78,7 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
         }
     }
 
-    add_expired_leases(facts, is_drained, &mut objections);
     objections
-}
-
-/// Adds an objection for each drained service whose lease has expired in the drained datacenter. The program that
-/// registers its instances may also be the one that moves their callers, so the state `drained` could be false.
-fn add_expired_leases(
-    facts: &ReadinessFacts<'_>,
-    is_drained: impl Fn(&str) -> bool,
-    objections: &mut Vec<Finding>,
-) {
-    let rule = ReadinessRule::Unconfirmed;
-    let groups = facts.failover.callers().flat_map(|(_, caller)| &caller.answers.unconfirmed);
-    for group in groups.filter(|group| group.lease_expired && group.datacenter == *facts.dc) {
-        let service: &str = &group.service;
-        let is_known = objections
-            .iter()
-            .any(|known| known.rule == rule && is_same_name(&known.subject, service));
-        let is_exempt = is_internal_service(service)
-            || !is_drained(service)
-            || is_accepted(&facts.accepted, rule, service).is_some();
-        if !is_known && !is_exempt {
-            let text = format!(
-                "{}: callers may not move until the program that holds the lease runs again",
-                group.text
-            );
-            objections.push(Finding::new(Readiness::Unknown, rule, service, &text));
-        }
-    }
 }
 
 /// Returns whether one of the operator's `overrides`, each `RULE` or `RULE:SUBJECT`, covers an objection.

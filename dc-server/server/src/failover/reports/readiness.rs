@@ -87,7 +87,7 @@ primitives::named_enum! {
         Dependency = "dependency",
         /// Another datacenter does not answer, or its mirror is old or missing.
         Unreachable = "unreachable",
-        /// Instances that would take over are unconfirmed.
+        /// Instances that would take over are unconfirmed, or a lease in this datacenter has expired.
         Unconfirmed = "unconfirmed",
         /// Another datacenter is not healthy, is in a drain, or answers with instances whose checks
         /// fail (`failover.max_failing`).
@@ -176,7 +176,11 @@ impl ReadinessFacts<'_> {
     /// and has no services. Instances have no site, so the instances of a datacenter may all be
     /// lost together, wherever its servers stand.
     fn is_about_sites(&self) -> bool {
-        self.as_stretched().is_some() && !self.has_services(self.dc)
+        // Instances with an expired lease have no weights.
+        let mut services = self.failover.services.iter();
+        self.as_stretched().is_some()
+            && !self.has_services(self.dc)
+            && services.all(|service| service.expired_lease(self.dc).is_none())
     }
 
     fn has_services(&self, dc: &Datacenter) -> bool {
@@ -202,6 +206,8 @@ fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
         // Whether the lookups would fail is not known then.
         if let Some(finding) = unconfirmed::finding(facts, service, !lost.is_empty()) {
             lost = vec![finding];
+        } else {
+            lost.extend(unconfirmed::expired_lease(facts, service));
         }
         findings
             .extend(lost.into_iter().chain(capacity).chain(experience::findings(facts, service)));

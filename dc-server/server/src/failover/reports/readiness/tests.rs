@@ -263,12 +263,21 @@ fn an_expired_lease_in_the_drained_datacenter_forbids_its_drain() {
 
     let mut federation = marked(LeaseExpired);
     assert_eq!(federation.objections(), [ReadinessRule::Unconfirmed]);
-    assert_eq!(federation.readiness().0, Readiness::Yes);
+    assert_eq!(federation.readiness().0, Readiness::Unknown);
     assert_eq!(federation.evaluate(|facts| objections(facts, &["db".to_owned()])), []);
 
     let finding = "unconfirmed:web".into();
     federation.accepted.push(AcceptedFinding { finding, reason: "x".into() });
-    assert_eq!(federation.objections(), []);
+    assert_eq!((federation.readiness().0, federation.objections()), (Readiness::Yes, vec![]));
+}
+
+#[test]
+fn a_witness_beside_another_datacenter_hides_no_expired_lease() {
+    let sites = ["zone-a", "zone-b", "dc1"].map(|site| site.parse().unwrap()).into();
+    let stretched = vec![StretchedDatacenter { name: dc(2), sites, layout: None, is_local: false }];
+    let mut federation = Federation { stretched, ..Federation::new([2, 2]) };
+    federation.federation.mark(2, ("web", "a"), 2, api::catalog::Unconfirmed::LeaseExpired);
+    assert!(federation.objections().contains(&ReadinessRule::Unconfirmed));
 }
 
 #[test]
@@ -288,6 +297,6 @@ fn unconfirmed_instances_never_justify_a_yes() {
     assert_eq!(answer([2, 2, 0], &[1]), Readiness::Unknown, "the receivers");
     assert_eq!(answer([0, 2, 0], &[2]), Readiness::Unknown, "the last resort");
     assert_eq!(answer([2, 2, 0], &[1, 2]), Readiness::Unknown, "both");
-    assert_eq!(answer([2, 2, 0], &[2]), Readiness::Yes, "the lookups have already moved");
+    assert_eq!(answer([2, 2, 0], &[2]), Readiness::Unknown, "the callers may not have moved");
     assert_eq!(answer([2, 0, 0], &[1]), Readiness::Yes, "the service does not run in dc2");
 }

@@ -1,4 +1,5 @@
-//! The rule `unconfirmed`: the effect of a loss on a service is unknown if it depends on unconfirmed instances.
+//! The rule `unconfirmed`: the effect of a loss on a service is unknown if it depends on unconfirmed instances,
+//! or if the lease of its instances in the examined datacenter has expired.
 
 use answers::{
     forecast::{LookupOutcome, ServiceReport, UnconfirmedInstances},
@@ -46,4 +47,18 @@ pub(super) fn finding(
         &service.service,
         &group.text,
     ))
+}
+
+/// Returns a finding if the lease of the service's instances in the examined datacenter has expired. The program that
+/// registers them may also be the one that moves their callers, so the answers to lookups prove nothing.
+pub(super) fn expired_lease(
+    facts: &ReadinessFacts<'_>,
+    service: &ServiceReport,
+) -> Option<Finding> {
+    let group = service.expired_lease(facts.dc)?;
+    let text = format!(
+        "{}: callers may not move until the program that holds the lease runs again",
+        group.text
+    );
+    Some(Finding::new(Readiness::Unknown, ReadinessRule::Unconfirmed, &service.service, &text))
 }

@@ -402,6 +402,10 @@ pub struct Selection {
     pub catalog_failover: bool,
     #[serde(rename = "tg", default, skip_serializing_if = "crate::go_json::is_default")]
     pub target: TargetSelection,
+    /// Whether the caller follows weights, so that an answer need not leave instances out to carry the shares of a
+    /// failover. It is not part of `target`, because decisions do not depend on it.
+    #[serde(rename = "wt", default, skip_serializing_if = "std::ops::Not::not")]
+    pub weighted: bool,
     /// Whether to return WAN addresses.
     #[serde(rename = "wan", default, skip_serializing_if = "std::ops::Not::not")]
     pub wan: bool,

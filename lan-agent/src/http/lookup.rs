@@ -100,7 +100,9 @@ pub(super) async fn service_health(cx: RequestContext, connect: bool) -> ApiResu
         let text = "?subset, ?prefer-dc, ?standby and ?mesh-gateway are not possible with ?dc or ?no-failover";
         return Err(RequestError::bad_request(text));
     }
-    let selection = cx.agent.for_client(Selection { connect, no_failover, target, ..selection });
+    let weighted = cx.query.is_true("weighted");
+    let selection =
+        cx.agent.for_client(Selection { connect, no_failover, target, weighted, ..selection });
     answer_selected(&cx, subject, selection, CachePolicy::IfRequested).await
 }
 

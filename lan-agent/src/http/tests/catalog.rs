@@ -80,6 +80,18 @@ async fn connect_paths_select_the_proxies_of_a_service() {
 }
 
 #[tokio::test]
+async fn weighted_is_no_target_selection() {
+    let rig = answering("[]");
+    for (query, weighted) in [("weighted", true), ("weighted=false", false)] {
+        assert_eq!(rig.client.get(&format!("/v1/health/service/web?{query}")).await.status, 200);
+        let subject = LookupSubject::Health { service: "web".into(), passing: false };
+        let selection = Selection { weighted, ..Selection::default() };
+        let expected = CatalogLookup { subject, selection, format: AnswerFormat::Json };
+        assert_eq!(rig.fake.last_request().operation, Operation::Lookup(expected), "{query}");
+    }
+}
+
+#[tokio::test]
 async fn parameters_are_mapped_to_selection() {
     let rig = answering("[]");
     let path = "/v1/health/service/web?node-meta=rack:r1&node-meta=zone:a:b&node-meta=alone\

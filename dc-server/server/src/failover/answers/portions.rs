@@ -39,8 +39,8 @@ const DEVIATION_MAX: f64 = 0.015;
 /// How the readers of an answer divide their requests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Balancing {
-    /// The readers follow weights, as proxies and the DNS interface do, so answers need not leave instances
-    /// out to carry the shares.
+    /// The readers follow weights, as proxies, the DNS interface and callers with `?weighted` do, so answers need not
+    /// leave instances out to carry the shares.
     Weights,
     /// The readers treat all instances alike, as load balancers that read the catalog do, so the numbers of
     /// instances carry the shares. Some agents get no instance of a small share.
@@ -52,7 +52,10 @@ pub(super) enum Balancing {
 
 impl Balancing {
     pub(super) fn of(lookup: &CatalogLookup, agent: CallingAgent) -> Self {
-        if lookup.format == AnswerFormat::Records || lookup.selection.connect {
+        if lookup.format == AnswerFormat::Records
+            || lookup.selection.connect
+            || lookup.selection.weighted
+        {
             Balancing::Weights
         } else if agent.serves_balancers {
             Balancing::Instances
@@ -137,10 +140,29 @@ fn even_len(targets: &[(f64, InstanceCount)], longest: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use api::catalog::{LookupSubject, Selection};
     use proptest::prelude::*;
+    use state::ReplicatedState;
 
     use super::*;
-    use crate::failover::decision::shares::tests::target;
+    use crate::failover::{decision::shares::tests::target, facts::subject::FailoverSubject};
+
+    #[test]
+    fn a_weighted_lookup_gets_all_instances_of_the_same_decision() {
+        let [plain, weighted] = [false, true].map(|weighted| CatalogLookup {
+            subject: LookupSubject::Health { service: "web".into(), passing: true },
+            selection: Selection { weighted, ..Selection::default() },
+            format: AnswerFormat::Json,
+        });
+        let targets = [(0.75, target(6).count), (0.25, target(10).count)];
+        let agent = CallingAgent::default();
+        assert_eq!(numbers(&targets, Balancing::of(&plain, agent), 1), [6, 2]);
+        assert_eq!(numbers(&targets, Balancing::of(&weighted, agent), 1), [6, 10]);
+
+        let state = ReplicatedState::default();
+        let subject = FailoverSubject::from_lookup(&weighted, &state);
+        assert_eq!(subject, FailoverSubject::from_lookup(&plain, &state));
+    }
 
     #[test]
     fn an_answer_is_as_long_as_even_shares_permit() {

@@ -81,6 +81,7 @@ def dead_controller() -> str:
             DC2.replace_pods()
             wait_for("the finding", lambda: "unconfirmed" in shell("causeway federation ready dc1 || true"))
             for datacenter in "dc1", "dc2":
+                assert "can be lost: yes" not in shell(f"causeway federation ready {datacenter} || true")
                 dry_run = f"causeway federation drain -dry-run -expires=1h -override=primary {datacenter}"
                 assert "unconfirmed" in shell(dry_run, 2)
             # Longer than a short pause of a datacenter.
@@ -88,6 +89,16 @@ def dead_controller() -> str:
         wait_for("the lease", lambda: DC2.metric("confirmed"))
         local.wait_until_only("dc2")
     assert set(local.answers()) == {"dc2"}, local.answers()
+    settle()
+
+    # Until its lease expires, nothing shows that the controller has stopped, but it confirms no drain either.
+    wait_until_drainable()
+    with faults.controllers(DC2):
+        shell("causeway federation drain -now -expires=1h -override=unconfirmed dc2")
+        shell("timeout 5 causeway federation drain -wait dc2", 124)
+    shell("causeway federation drain -wait dc2")
+    wait_for("the move", lambda: all(fetch(DC2.url()) == "dc1" for _ in range(10)), seconds=3)
+    shell("causeway federation return -now dc2")
     settle()
 
     with drained(DC1), Comparison("shop") as comparison, faults.controllers(DC2):

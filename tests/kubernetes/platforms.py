@@ -62,7 +62,7 @@ def shares() -> str:
         wait_for(text, lambda: DC1.api(path)["metadata"]["annotations"]["status.causeway/shares"] == text)
 
     results = []
-    for wanted, closest in (90, 100), (65, 67), (50, 50):
+    for wanted, closest in (90, 100), (65, 67), (30, 33), (50, 50):
         policy = {"Datacenters": ["dc1", "dc2"], "HoldDown": "1s", "Weights": {"dc1": wanted, "dc2": 100 - wanted}}
         DC1.kubectl(f"annotate --overwrite service split causeway/policy='{json.dumps(policy)}'")
         wait_until_shown(f"dc1={closest}%,dc2={100 - closest}%")

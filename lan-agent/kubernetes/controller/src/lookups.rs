@@ -101,7 +101,7 @@ async fn follow(
     name: &str,
     answers: &watch::Sender<Answers>,
 ) {
-    let path = format!("/v1/health/service/{name}?passing");
+    let path = format!("/v1/health/service/{name}?passing&weighted");
     let mut warnings = context.events.warnings("LookupFailed");
     let mut backoff = Backoff::default();
     // The leader gives the first answer, because a follower may not have the export yet.

@@ -10,7 +10,7 @@ use decisions::{
     evidence::{Evidence, ExportOutcome, ExportStatus},
     export::{self, Instances},
     import::{self, Import},
-    names::{self, ObjectKey},
+    names::{self, ObjectKey, SHARES_ANNOTATION},
     routing,
     view::ServiceView,
 };
@@ -277,7 +277,7 @@ fn report_move(context: &Context, view: &ServiceView, remote: &BTreeSet<String>)
     if !remote.is_empty() {
         let names = Vec::from_iter(remote.iter().cloned()).join(", ");
         let note = format!(
-            "traffic goes to {names}; {ready} of {all} local pods are ready, and `causeway failover status` has the reason"
+            "traffic goes to {names}, in the shares of the annotation {SHARES_ANNOTATION}; {ready} of {all} local pods are ready, and `causeway failover explain` has the reason"
         );
         context.events.inform(view, "FailedOver", &note);
     } else if ready == 0 && view.active().is_some() {

@@ -19,7 +19,7 @@ use crate::{
 /// callers nothing better, so it only replaces the imports when it has lasted this long.
 const EMPTY_ANSWER_DELAY: Duration = Duration::from_secs(20);
 
-/// The answers of `/v1/health/service/NAME?passing`, by name.
+/// The answers of `/v1/health/service/NAME?passing&weighted`, by name.
 pub type Answers = BTreeMap<String, Answer>;
 
 /// The last answer to a lookup. It stays while the lookup fails.

@@ -19,6 +19,10 @@ use crate::{
 /// The key in `Meta` for the name of the port.
 pub const PORT_META: &str = "kubernetes-port";
 
+/// The key in `Meta` that keeps the servers from calling a drain complete while local callers still reach
+/// the pods. The controller has to remove it, so a controller that has failed confirms nothing.
+pub const LOCAL_CALLERS_META: &str = "causeway-local-callers";
+
 /// A transaction has up to 128 operations, and an instance needs two.
 const INSTANCES_PER_TRANSACTION: usize = 64;
 
@@ -111,6 +115,11 @@ pub fn decide(view: &ServiceView, datacenter: &str, registered: &Instances) -> O
     let mut markers = tags.clone();
     let mut lacks_wan_address = false;
     for (name, port) in settings.ports(service) {
+        let mut meta = Labels::from([(PORT_META.into(), port.name.clone())]);
+        if view.routes_to_pods(&port.name) {
+            meta.insert(LOCAL_CALLERS_META.into(), "true".into());
+        }
+
         for (address, pod) in view.pods(&port.name) {
             let wan = settings.wan.map(|kind| {
                 wan_address(view, kind, port, &pod).unwrap_or_else(|| {
@@ -124,7 +133,7 @@ pub fn decide(view: &ServiceView, datacenter: &str, registered: &Instances) -> O
                 address: address.ip().to_string(),
                 port: address.port(),
                 tags: tags.clone(),
-                meta: [(PORT_META.into(), port.name.clone())].into(),
+                meta: meta.clone(),
                 tagged_addresses: TaggedAddresses { wan },
             };
             export.add(record, pod.is_ready);

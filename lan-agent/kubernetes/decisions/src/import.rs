@@ -180,7 +180,7 @@ fn route(
     let mut admitted = admission.admit(answer, |entry| !is_own(entry), rejections);
     let keeps_all_pods = admitted.is_empty() || !view.can_detach();
 
-    // The answer is a sample, so all ready pods can stand in for the pods in it.
+    // The answer may lag behind a deployment, so all ready pods stand in for the pods in it.
     let mut pods = view.pods(&admission.port.name);
     pods.retain(|_, pod| pod.is_ready);
     let own = Vec::from_iter(answer.entries.iter().filter(|entry| is_own(entry)));
@@ -200,7 +200,7 @@ fn route(
     let numbers = if keeps_all_pods {
         offers.iter().map(|offer| offer.addresses).collect()
     } else {
-        shares::numbers(&offers, answer.entries.len())
+        shares::numbers(&offers)
     };
     let chosen = admitted.into_iter().zip(numbers).map(|((datacenter, all), number)| {
         (datacenter, all.addresses.into_iter().take(number).collect())

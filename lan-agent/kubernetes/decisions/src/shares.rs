@@ -3,9 +3,9 @@
 //! EndpointSlices have no weights, so each address gets the same traffic. With two pods in each
 //! cluster, shares of 60 and 40 % become two addresses and one, and shares of 90 and 10 % become two and none.
 
-/// No instance gets more than this many times the load that the servers' answer gives it. Otherwise,
+/// No instance gets more than this many times the load that the shares give the busiest one. Otherwise,
 /// half of the traffic and one remote load balancer would leave a single local pod with the other half.
-const LOAD_MAX: usize = 2;
+const LOAD_MAX: f64 = 2.0;
 
 /// More endpoints spread the load, and are worth this much deviation from the closest shares.
 const TOLERANCE: f64 = 0.015;
@@ -21,11 +21,13 @@ pub(crate) struct Offer {
     pub(crate) instances: usize,
 }
 
-/// Returns how many addresses of each offer to use. `answer_len` is the number of instances in the answer.
-pub(crate) fn numbers(offers: &[Offer], answer_len: usize) -> Vec<usize> {
+/// Returns how many addresses of each offer to use.
+pub(crate) fn numbers(offers: &[Offer]) -> Vec<usize> {
     let weights: u64 = offers.iter().map(|offer| offer.weight).sum();
     let share = |at: usize| offers[at].weight as f64 / weights as f64;
     let all: usize = offers.iter().map(|offer| offer.addresses).sum();
+    let loads = (0..offers.len()).map(|at| share(at) / offers[at].instances as f64);
+    let load_max = LOAD_MAX * loads.fold(0.0, f64::max);
 
     // Each further address goes to the datacenter that is furthest below its share.
     let mut numbers = vec![0; offers.len()];
@@ -38,7 +40,7 @@ pub(crate) fn numbers(offers: &[Offer], answer_len: usize) -> Vec<usize> {
 
         let can_carry = |(offer, number): (&Offer, &usize)| {
             let instances = (number * offer.instances).div_ceil(offer.addresses);
-            number * answer_len <= LOAD_MAX * instances * len
+            *number as f64 <= load_max * (instances * len) as f64
         };
         if len == all || offers.iter().zip(&numbers).all(can_carry) {
             let deviations =
@@ -62,20 +64,21 @@ mod tests {
 
     #[test]
     fn shares_are_as_close_as_the_pods_permit() {
-        assert_eq!(numbers(&[pods(90, 2), pods(10, 1)], 3), [2, 0]);
-        assert_eq!(numbers(&[pods(60, 2), pods(40, 2)], 4), [2, 1]);
-        assert_eq!(numbers(&[pods(90, 10), pods(10, 1)], 10), [10, 1]);
-        assert_eq!(numbers(&[pods(25, 10), pods(75, 6)], 8), [2, 6]);
-        assert_eq!(numbers(&[pods(50, 30), pods(50, 30)], 60), [30, 30]);
-        assert_eq!(numbers(&[pods(100, 5)], 5), [5]);
+        assert_eq!(numbers(&[pods(90, 2), pods(10, 2)]), [2, 0]);
+        assert_eq!(numbers(&[pods(60, 2), pods(40, 2)]), [2, 1]);
+        assert_eq!(numbers(&[pods(90, 10), pods(10, 10)]), [10, 1]);
+        assert_eq!(numbers(&[pods(70, 2), pods(30, 2)]), [2, 1]);
+        assert_eq!(numbers(&[pods(50, 30), pods(50, 30)]), [30, 30]);
+        assert_eq!(numbers(&[pods(100, 5)]), [5]);
     }
 
     #[test]
     fn a_remote_load_balancer_overloads_no_local_pod() {
         for local_share in 1..100 {
             let balancer = Offer { weight: 100 - local_share, addresses: 1, instances: 30 };
-            let local = numbers(&[pods(local_share, 30), balancer], 60)[0];
-            assert!(local == 0 || local + 1 >= 30, "{local} pods at {local_share} %");
+            let local = numbers(&[pods(local_share, 30), balancer])[0];
+            // Each pod gets 1 / (local + 1) of the traffic, and 1 / 30 with a plain Service.
+            assert!(local == 0 || local + 1 >= 15, "{local} pods at {local_share} %");
         }
     }
 }

@@ -671,6 +671,21 @@ fn a_service_without_its_companion_is_exported_and_fails_over() {
 }
 
 #[test]
+fn the_export_names_local_callers_until_no_endpoint_leads_to_a_pod() {
+    let has_local_callers = |fixture: &mut Fixture| {
+        let instance = fixture.export().unwrap().pop_first().unwrap().1;
+        instance.record.meta.contains_key(export::LOCAL_CALLERS_META)
+    };
+    let mut fixture = Fixture::new();
+    fixture.step(&[entry("dc1", POD), entry("dc2", "10.2.0.1")]);
+    assert!(has_local_callers(&mut fixture));
+    fixture.set_endpoints("web", Value::Null);
+    assert!(has_local_callers(&mut fixture), "the pod has a share");
+    fixture.step(&remote());
+    assert!(!has_local_callers(&mut fixture));
+}
+
+#[test]
 fn a_new_leader_begins_no_move_until_the_pods_are_confirmed() {
     let mut fixture = Fixture::new();
     fixture.evidence.confirmation = Confirmation::Pending;

@@ -120,6 +120,15 @@ impl ServiceView {
         (pods.values().filter(|pod| pod.is_ready).count(), pods.len())
     }
 
+    /// Tells whether local callers of a port reach the local pods, or would as soon as one is ready.
+    pub fn routes_to_pods(&self, port_name: &str) -> bool {
+        let pods = self.pods(port_name);
+        self.service.as_ref().is_some_and(|service| !service.is_detached())
+            || pods_in(self.slices.iter(), port_name)
+                .keys()
+                .any(|address| pods.contains_key(address))
+    }
+
     pub fn has_ready_pods(&self) -> bool {
         let mut ports = self.service.iter().flat_map(|service| &service.spec.ports);
         ports.any(|port| self.pods(&port.name).values().any(|pod| pod.is_ready))

@@ -2,9 +2,13 @@
 //!
 //! Each submodule turns one kind of evidence into advice. They only arrange what the servers report: shares and
 //! their reasons are never calculated here. A symptom is left out if the advice for its cause covers it.
+//!
+//! The answers are paragraphs with emphasis and commands. The start page shows them as they are, and `summary` turns
+//! them into plain text.
 
 mod datacenters;
 mod drains;
+pub(crate) mod overview;
 mod services;
 mod storage;
 mod witnesses;
@@ -20,6 +24,17 @@ use crate::{
 
 /// Lookups whose targets one piece of advice lists.
 const LOOKUPS_SHOWN: usize = 3;
+
+/// The questions that each piece of advice answers.
+pub(crate) const QUESTIONS: [&str; 4] =
+    ["What is wrong", "Who is affected", "Traffic now", "What to do"];
+
+/// Where the advice is shown. A page has links to the details, and a terminal has commands.
+#[derive(Clone, Copy)]
+pub(crate) enum Medium<'a> {
+    Page(&'a Context<'a>),
+    Terminal,
+}
 
 #[derive(Debug)]
 pub(crate) struct Advice {
@@ -44,10 +59,11 @@ pub(crate) enum Severity {
 }
 
 /// Returns the most urgent advice first, and causes before their effects.
-pub(crate) fn advise(cx: &Context<'_>, situation: &Situation<'_>) -> Vec<Advice> {
+pub(crate) fn advise(medium: Medium<'_>, situation: &Situation<'_>) -> Vec<Advice> {
     let mut all = storage::advise(situation);
     all.extend(datacenters::advise(situation));
-    all.extend(services::advise(cx, situation));
+    all.extend(services::advise(medium, situation));
+    all.extend(overview::refused_servers(situation.status));
     let drains = situation
         .drains
         .iter()
@@ -58,13 +74,17 @@ pub(crate) fn advise(cx: &Context<'_>, situation: &Situation<'_>) -> Vec<Advice>
 }
 
 impl Advice {
+    /// Returns the answers in the order of [`QUESTIONS`].
+    pub(crate) fn answers(&self) -> [&Markup; 4] {
+        [&self.evidence, &self.affected, &self.traffic, &self.action]
+    }
+
     pub(crate) fn show(&self) -> Markup {
         html! {
             dl.facts {
-                div { dt { "What is wrong" } dd { (self.evidence) } }
-                div { dt { "Who is affected" } dd { (self.affected) } }
-                div { dt { "Traffic now" } dd { (self.traffic) } }
-                div { dt { "What to do" } dd { (self.action) } }
+                @for (question, answer) in QUESTIONS.into_iter().zip(self.answers()) {
+                    div { dt { (question) } dd { (answer) } }
+                }
             }
         }
     }

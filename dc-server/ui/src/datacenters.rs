@@ -1,6 +1,6 @@
 //! The table of all datacenters, and the matrix of which one reaches which.
 
-use answers::status::{FederationStatus, Health, MatrixCell, MatrixRow};
+use answers::status::{DatacenterStatus, FederationStatus, Health, MatrixCell, MatrixRow};
 use maud::{Markup, html};
 
 use crate::{
@@ -32,8 +32,18 @@ fn datacenters(cx: &Context<'_>, situation: &Situation<'_>) -> Markup {
             ("Leader", &|dc| html! { (dc.leader.as_deref().unwrap_or("unknown")) }),
             ("Servers up", &|dc| { let (up, all) = dc.servers_up(); html! { (up) " of " (all) } }),
             ("Round trip", &|dc| html! { (millis(dc.rtt.filter(|_| is_reachable(dc.effective_health())))) }),
-            ("Age of the mirror", &|dc| html! { (seconds(dc.mirror_age_seconds)) }),
+            ("Age of the mirror", &|dc| mirror_age(dc)),
         ]))
+    }
+}
+
+/// The script of the page lets the age in a `time` element grow, but the mirror of a healthy datacenter stays fresh.
+fn mirror_age(dc: &DatacenterStatus) -> Markup {
+    match age(dc.mirror_age_seconds) {
+        Some(time) if *dc.effective_health() == Health::Healthy => {
+            html! { data value=(time.as_secs()) { (time.as_secs()) " s" } }
+        }
+        _ => seconds(dc.mirror_age_seconds),
     }
 }
 

@@ -1,9 +1,18 @@
 //! The requests and errors that proxies report, from `/v1/federation/failover/errors`.
 
-use answers::error_rates::{ErrorRate, ErrorRates};
+use answers::{
+    error_rates::{ErrorRate, ErrorRates},
+    status::FederationStatus,
+};
+use axum::http::StatusCode;
 use maud::{Markup, html};
 
-use crate::{document::Context, health::badge, links::Url};
+use crate::{
+    api::{Api, PageError},
+    document::Context,
+    health::badge,
+    links::Url,
+};
 
 /// The first page only lists rates from this percentage on.
 const NOTABLE_PERCENT: f64 = 5.0;
@@ -11,19 +20,33 @@ const NOTABLE_PERCENT: f64 = 5.0;
 /// Fewer errors are not an incident, however few requests a service has.
 const NOTABLE_ERRORS: u64 = 5;
 
+/// Returns all rates of a service; none if they cannot be read.
+pub(crate) async fn of_service(cx: &Context<'_>, service: &str) -> ErrorRates {
+    read(cx.api, cx.federation().await.ok(), service).await.unwrap_or_default()
+}
+
 /// Returns all rates of a service, or the notable rates of all services if the name is empty. Only a leader has
 /// reports, so there are none without one.
-pub(crate) async fn read(cx: &Context<'_>, service: &str) -> ErrorRates {
-    if cx.federation().await.is_ok_and(|status| !status.has_local_leader()) {
-        return ErrorRates::default();
+pub(crate) async fn read(
+    api: &Api,
+    status: Option<&FederationStatus>,
+    service: &str,
+) -> Result<ErrorRates, PageError> {
+    if status.is_some_and(|status| !status.has_local_leader()) {
+        return Ok(ErrorRates::default());
     }
+
     let url = Url::new("/v1/federation/failover/errors").with_some("service", service);
-    let mut errors: ErrorRates = cx.api.poll(url).await.unwrap_or_default();
+    let mut errors = match api.poll::<ErrorRates>(url).await {
+        // Agents of early versions collect no rates.
+        Err(error) if error.status == StatusCode::NOT_FOUND => ErrorRates::default(),
+        errors => errors?,
+    };
     if service.is_empty() {
         errors.rates.retain(|rate| is_high(rate) || rate.action.is_some());
         errors.rates.sort_by(|a, b| b.percent().total_cmp(&a.percent()));
     }
-    errors
+    Ok(errors)
 }
 
 pub(crate) fn show(cx: &Context<'_>, errors: &ErrorRates, rows_max: usize) -> Markup {

@@ -8,7 +8,7 @@ use answers::forecast::{
 use maud::{Markup, html};
 
 use crate::{
-    api::PageError,
+    api::{Api, PageError},
     document::Context,
     health::badge,
     links::Url,
@@ -109,12 +109,12 @@ pub(crate) fn explanation(answers: &Answers) -> String {
 /// Returns where services are looked up, without the datacenters that are assumed to be lost. `service`
 /// is empty for all.
 pub(crate) async fn report(
-    cx: &Context<'_>,
+    api: &Api,
     assumed_lost: &[&str],
     service: &str,
 ) -> Result<FailoverReport, PageError> {
     let url = Url::new("/v1/federation/failover").with_some("lose", &assumed_lost.join(","));
-    cx.api.poll(url.with_some("service", service).with("stale", "")).await
+    api.poll(url.with_some("service", service).with("stale", "")).await
 }
 
 /// Counts the services by what happens to their lookups.

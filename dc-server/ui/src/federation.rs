@@ -1,16 +1,12 @@
 //! The start page. Its first screen has the most urgent advice beside a picture of the traffic. The affected
 //! services, the latest incidents and the state of each datacenter follow.
 
-use answers::{
-    agent::Member,
-    forecast::{FailoverReport, LookupOutcome},
-    status::{FederationStatus, Health},
-};
+use answers::{agent::Member, forecast::FailoverReport};
 use maud::{Markup, html};
 use topology::MemberStatus;
 
 use crate::{
-    advice::{Advice, advise},
+    advice::{Advice, Medium, advise, overview},
     api::PageError,
     datacenters,
     document::{Context, Page, Section, sign_in_url, table},
@@ -20,7 +16,6 @@ use crate::{
     readiness,
     situation::Situation,
     timeline, traffic_map,
-    wording::count,
 };
 
 /// Services in the table. The page "What if" has all.
@@ -32,17 +27,17 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
         Err(error) if error.is_denied() => return Err(error.clone()),
         Err(error) => return Ok(without_servers(cx, error).await),
     };
-    let (situation, readiness) =
-        tokio::join!(Situation::read(cx, status), readiness::section(cx, status));
-    let advice = advise(cx, &situation);
-    let (class, title) = headline(&situation, advice.first());
+    let (situation, reports) =
+        tokio::join!(Situation::read(cx.api, status), readiness::read(cx.api, status));
+    let advice = advise(Medium::Page(cx), &situation);
+    let (class, title) = overview::headline(&situation, advice.first());
     let content = html! {
         h1 class={ "state " (class) } { (title) }
         div.overview {
             div {
                 div class={ "notice " (class) } {
                     @if situation.is_filtered { (hidden_services(cx)) }
-                    (advice.first().map_or_else(|| all_clear(&situation), Advice::show))
+                    (advice.first().map_or_else(|| all_clear(cx, &situation, &reports), Advice::show))
                 }
                 @for further in advice.iter().skip(1) {
                     details class={ "notice " (further.severity.class()) } id=(encode(&further.title)) {
@@ -50,7 +45,6 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
                         (further.show())
                     }
                 }
-                (refused(status))
                 @for (subject, reason) in &situation.missing {
                     p.notice.warning { "This page cannot show " (subject) ": " (reason) }
                 }
@@ -60,25 +54,10 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
         (services(cx, &situation.report))
         (error_rates::show(cx, &situation.errors, SERVICES_SHOWN))
         (timeline::view::recent(cx, &situation.timeline))
-        (readiness)
+        (readiness::section(cx, &reports))
         (datacenters::sections(cx, &situation))
     };
     Ok(Page::new(Section::Federation, title, content))
-}
-
-/// Returns the class and the text of the heading.
-fn headline(situation: &Situation<'_>, most_urgent: Option<&Advice>) -> (&'static str, String) {
-    let status = situation.status;
-    let all = status.datacenters.iter().filter(|dc| *dc.effective_health() != Health::Left).count();
-    match most_urgent {
-        Some(advice) => (advice.severity.class(), advice.title.clone()),
-        None if situation.is_filtered || !situation.missing.is_empty() => {
-            ("warning", "The state is only partly known".to_owned())
-        }
-        None if all == 1 => ("healthy", format!("{} is healthy", status.datacenter)),
-        None if all == 2 => ("healthy", "Both datacenters are healthy".to_owned()),
-        None => ("healthy", format!("All {all} datacenters are healthy")),
-    }
 }
 
 fn hidden_services(cx: &Context<'_>) -> Markup {
@@ -94,33 +73,10 @@ fn hidden_services(cx: &Context<'_>) -> Markup {
     }
 }
 
-fn all_clear(situation: &Situation<'_>) -> Markup {
-    let remote = situation.report.count(LookupOutcome::Elsewhere);
+fn all_clear(cx: &Context<'_>, situation: &Situation<'_>, reports: &readiness::Reports) -> Markup {
+    let facts = overview::all_clear(Medium::Page(cx), situation, reports);
     html! {
-        dl.facts {
-            div { dt { "Servers" } dd { "Every datacenter responds and has a leader." } }
-            @if situation.is_report_complete {
-                div {
-                    dt { "Traffic now" }
-                    dd {
-                        @if remote == 0 { "Every datacenter answers its own callers." }
-                        @else { "Policies send lookups of " (count(remote, "service")) " to remote datacenters." }
-                    }
-                }
-            }
-        }
-    }
-}
-
-fn refused(status: &FederationStatus) -> Markup {
-    html! {
-        @if !status.refused.is_empty() {
-            section.notice.problem {
-                h2 { "Servers of another cluster are rejected" }
-                ul { @for server in &status.refused { li { b { (server.name) } " at " (server.address) ": " (server.reason) } } }
-                p { b { "Rename one of the datacenters that have the same name." } }
-            }
-        }
+        dl.facts { @for (subject, text) in facts { div { dt { (subject) } dd { (text) } } } }
     }
 }
 
@@ -145,19 +101,10 @@ async fn without_servers(cx: &Context<'_>, error: &PageError) -> Page {
     let dc = &cx.config.dc;
     let members: Vec<Member> = cx.api.poll(Url::new("/v1/agent/members")).await.unwrap_or_default();
     let servers: Vec<&Member> = members.iter().filter(|it| it.is_server()).collect();
-    let title = format!("This agent reaches no server of {dc}");
+    let advice = overview::no_servers(dc.as_str(), &error.text);
     let content = html! {
-        h1.state.lost { (title) }
-        section.notice.problem {
-            dl.facts {
-                div { dt { "Reason" } dd { (error.text) } }
-                div { dt { "Effect" } dd { "Writes fail. Lookups of services and DNS are answered from the last known state." } }
-                div {
-                    dt { "What to do" }
-                    dd { b { "Check the servers of " (dc) ", and the network between them and this agent (UDP port 8300)." } }
-                }
-            }
-        }
+        h1.state.lost { (advice.title) }
+        section.notice.problem { (advice.show()) }
         @if !servers.is_empty() {
             h2 { "Servers, as this agent sees them" }
             (table(servers, &[
@@ -167,7 +114,7 @@ async fn without_servers(cx: &Context<'_>, error: &PageError) -> Page {
             ]))
         }
     };
-    Page::new(Section::Federation, title, content)
+    Page::new(Section::Federation, advice.title, content)
 }
 
 fn gossip_status(status: Option<MemberStatus>) -> Markup {

@@ -35,8 +35,8 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str, name: &str) -> Result<Page,
     let url = Url::new("/v1/health/service").name(name);
     let (instances, answered, error_rates, policy) = tokio::join!(
         cx.api.read_registered::<Vec<HealthEntry>>(dc, url),
-        failover::report(cx, &[], name),
-        error_rates::read(cx, name),
+        failover::report(cx.api, &[], name),
+        error_rates::of_service(cx, name),
         policy(cx, name),
     );
     let mut instances = instances?;

@@ -10,6 +10,8 @@
 //! API permits, and work without JavaScript. A small script ([`assets`]) replaces the content when it
 //! changes ([`live`]). Forms send changes, which are accepted only from pages of the same origin
 //! ([`request`]).
+//!
+//! [`summary`] has the first screen of the start page as plain text, for `causeway status`.
 
 mod access;
 mod advice;
@@ -42,6 +44,7 @@ mod share_plot;
 mod sign_in;
 mod situation;
 mod status;
+pub mod summary;
 mod text_direction;
 mod timeline;
 mod traffic_map;

@@ -7,28 +7,60 @@ use answers::{
 use maud::{Markup, html};
 
 use crate::{
+    api::{Api, PageError},
     document::{Context, problem},
     health::badge,
     links::Url,
+    wording::{name_or_count, sentence},
 };
 
-/// Shows nothing without a leader, because the request would wait for one.
-pub(crate) async fn section(cx: &Context<'_>, status: &FederationStatus) -> Markup {
+/// The reports of the datacenters that are neither lost nor have left.
+pub(crate) type Reports = Result<Vec<ReadinessReport>, PageError>;
+
+/// Returns no reports without a leader, because the request would wait for one.
+pub(crate) async fn read(api: &Api, status: &FederationStatus) -> Reports {
     if status.datacenters.len() < 2 || !status.has_local_leader() {
+        return Ok(Vec::new());
+    }
+
+    let mut all: Vec<ReadinessReport> = api.get(Url::new("/v1/federation/readiness")).await?;
+    all.retain(|dc| {
+        !matches!(status.health(dc.datacenter.as_str()).known(), Some(Health::Lost | Health::Left))
+    });
+    Ok(all)
+}
+
+pub(crate) fn section(cx: &Context<'_>, reports: &Reports) -> Markup {
+    if reports.as_ref().is_ok_and(Vec::is_empty) {
         return html! {};
     }
-    let all = cx.api.get::<Vec<ReadinessReport>>(Url::new("/v1/federation/readiness")).await;
-    let is_present = |dc: &&ReadinessReport| {
-        !matches!(status.health(dc.datacenter.as_str()).known(), Some(Health::Lost | Health::Left))
-    };
     html! {
         section aria-labelledby="readiness" {
             h2 #readiness { "Readiness for the next failure" }
-            @match &all {
-                Ok(all) => @for dc in all.iter().filter(is_present) { (show(cx, dc)) },
+            @match reports {
+                Ok(all) => @for dc in all { (show(cx, dc)) },
                 Err(error) => (problem(cx, error)),
             }
         }
+    }
+}
+
+/// Says in a sentence which losses the federation is not ready for; `None` if it is ready for all.
+pub(crate) fn warning(reports: &Reports) -> Option<String> {
+    let reports = match reports {
+        Ok(reports) => reports,
+        Err(error) => return Some(sentence(&format!("the readiness is unknown: {}", error.text))),
+    };
+
+    let worst = reports.iter().map(|dc| dc.ready).min()?;
+    let affected = reports.iter().filter(|dc| dc.ready == worst);
+    let names = name_or_count(affected.map(|dc| dc.datacenter.as_str()), "datacenter");
+    match worst {
+        Readiness::No => Some(format!("The federation is not ready to lose {names}.")),
+        Readiness::Unknown => {
+            Some(format!("It is unknown whether the federation is ready to lose {names}."))
+        }
+        Readiness::Yes => None,
     }
 }
 

@@ -24,7 +24,7 @@ pub(crate) async fn page(cx: &Context<'_>, dc: &str) -> Result<Page, PageError> 
     let only = [dc.to_owned()];
     let wanted = if dc == "*" { cx.datacenters().await } else { &only };
     let lists = join_all(wanted.iter().map(|dc| list(cx.api, dc, query.get("filter"))));
-    let (lists, failover) = tokio::join!(lists, failover::report(cx, &[], ""));
+    let (lists, failover) = tokio::join!(lists, failover::report(cx.api, &[], ""));
     let mut services = Vec::new();
     let mut errors = Vec::new();
     for (dc, list) in wanted.iter().zip(lists) {

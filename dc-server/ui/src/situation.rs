@@ -1,4 +1,4 @@
-//! The facts from which the start page derives its advice and its picture.
+//! The facts from which the start page and `causeway status` derive their advice.
 //!
 //! Only the status of the federation is required. If another read fails, the page says what is missing and shows
 //! the rest.
@@ -14,8 +14,7 @@ use answers::{
 };
 
 use crate::{
-    api::PageError,
-    document::Context,
+    api::{Api, PageError},
     error_rates,
     failover::{self, Lookups},
     links::Url,
@@ -40,12 +39,12 @@ pub(crate) struct Situation<'a> {
 }
 
 impl<'a> Situation<'a> {
-    pub(crate) async fn read(cx: &Context<'_>, status: &'a FederationStatus) -> Self {
+    pub(crate) async fn read(api: &Api, status: &'a FederationStatus) -> Self {
         let (report, drains, errors, timeline) = tokio::join!(
-            failover::report(cx, &[], ""),
-            cx.api.get::<Vec<DrainStatus>>(Url::new("/v1/federation/drain").with("stale", "")),
-            error_rates::read(cx, ""),
-            timeline::read(cx),
+            failover::report(api, &[], ""),
+            api.get::<Vec<DrainStatus>>(Url::new("/v1/federation/drain").with("stale", "")),
+            error_rates::read(api, Some(status), ""),
+            timeline::read(api),
         );
         let mut missing = Vec::new();
         let report = or_missing(report, "where lookups go", &mut missing);
@@ -53,10 +52,11 @@ impl<'a> Situation<'a> {
             let subject = format!("where lookups from {} go", silent.datacenter);
             missing.push((subject, silent.reason.clone()));
         }
-        let is_filtered = cx.api.is_filtered();
+        let is_filtered = api.is_filtered();
         let is_report_complete = missing.is_empty() && !is_filtered;
         let mut drains = or_missing(drains, "the drains", &mut missing);
         drains.retain(DrainStatus::is_active);
+        let errors = or_missing(errors, "the error rates", &mut missing);
         let timeline = or_missing(timeline, "the timeline", &mut missing);
         Self { status, report, is_report_complete, is_filtered, drains, errors, timeline, missing }
     }
@@ -74,6 +74,11 @@ impl<'a> Situation<'a> {
             }
             _ => (held, own_ms),
         })
+    }
+
+    /// Tells whether everything was read, so that the absence of advice means that nothing is wrong.
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.is_filtered && self.missing.is_empty()
     }
 
     pub(crate) fn raft_failures<'s>(

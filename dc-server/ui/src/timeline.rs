@@ -9,7 +9,10 @@ use answers::{
 };
 use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
 
-use crate::{api::PageError, document::Context, links::Url};
+use crate::{
+    api::{Api, PageError},
+    links::Url,
+};
 
 const DAY: &[BorrowedFormatItem<'_>] = format_description!("[year]-[month]-[day]");
 const TIME: &[BorrowedFormatItem<'_>] = format_description!("[hour]:[minute]:[second]");
@@ -21,8 +24,8 @@ pub(crate) struct RaftFailure<'a> {
     pub(crate) is_disk_full: bool,
 }
 
-pub(crate) async fn read(cx: &Context<'_>) -> Result<Timeline, PageError> {
-    cx.api.get(Url::new("/v1/federation/timeline")).await
+pub(crate) async fn read(api: &Api) -> Result<Timeline, PageError> {
+    api.get(Url::new("/v1/federation/timeline")).await
 }
 
 /// Returns when the server that reported the status last changed the health of a datacenter.

@@ -18,7 +18,7 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
     let datacenters = cx.datacenters().await;
     let lost_now = cx.lost_datacenters().await;
     let lost: Vec<&str> = cx.request.query.all("lose").filter(|name| !name.is_empty()).collect();
-    let report = failover::report(cx, &lost, "").await;
+    let report = failover::report(cx.api, &lost, "").await;
     let content = html! {
         h1 { "What if a datacenter is lost?" }
         (selection(datacenters, &lost))

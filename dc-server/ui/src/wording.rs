@@ -47,3 +47,23 @@ pub(crate) fn sentence(text: &str) -> String {
     let first = letters.next().into_iter().flat_map(char::to_uppercase);
     first.chain(letters).chain(['.']).collect()
 }
+
+/// Quotes a name for a command that an operator will paste into a shell. Any user can choose the name of a service.
+pub(crate) fn shell_word(name: &str) -> String {
+    if name.chars().all(|letter| letter.is_alphanumeric() || "-_.".contains(letter)) {
+        name.to_owned()
+    } else {
+        format!("'{}'", name.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_cannot_add_a_command() {
+        assert_eq!(shell_word("web-2"), "web-2");
+        assert_eq!(shell_word("a'; b"), r"'a'\''; b'");
+    }
+}

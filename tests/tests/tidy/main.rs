@@ -110,7 +110,7 @@ const CRATES: [(&str, &[&str]); 25] = [
             "wan-federation",
         ],
     ),
-    ("web-ui", &["primitives", "topology", "api", "answers", "host", "drills"]),
+    ("web-ui", &["primitives", "topology", "api", "answers", "client", "host", "drills"]),
     (
         "dc-server",
         &[

@@ -131,7 +131,7 @@ fn describe(
             @if !unmirrored.is_empty() {
                 p {
                     b { "The services of " (unmirrored) " are unknown here," } " because " (status.server) " has no mirror of them. "
-                    "Services that ran only there may be missing from this page. Look at the web UI of another datacenter."
+                    "Services that ran only there may be missing. Look at the status in another datacenter."
                 }
             }
             p { (effect(status, problem, datacenters)) }

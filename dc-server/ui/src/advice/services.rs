@@ -8,13 +8,12 @@ use answers::{
 };
 use maud::{Markup, html};
 
-use super::{Advice, LOOKUPS_SHOWN, Severity, traffic};
+use super::{Advice, LOOKUPS_SHOWN, Medium, Severity, traffic};
 use crate::{
-    document::Context,
     error_rates::is_high,
     failover::{Lookups, explanation},
     situation::Situation,
-    wording::{count, name_or_count, name_services, selection, sentence},
+    wording::{count, name_or_count, name_services, selection, sentence, shell_word},
 };
 
 /// The most urgent first.
@@ -38,7 +37,7 @@ struct Group<'a> {
     lookups: Vec<Lookups<'a>>,
 }
 
-pub(super) fn advise(cx: &Context<'_>, situation: &Situation<'_>) -> Vec<Advice> {
+pub(super) fn advise(medium: Medium<'_>, situation: &Situation<'_>) -> Vec<Advice> {
     let mut groups = BTreeMap::<(Cause, &str), Vec<Lookups<'_>>>::new();
     for lookups in situation.lookups() {
         for key in causes(situation, lookups) {
@@ -52,7 +51,7 @@ pub(super) fn advise(cx: &Context<'_>, situation: &Situation<'_>) -> Vec<Advice>
         evidence: group.evidence(situation),
         affected: group.affected(),
         traffic: traffic(&group.lookups),
-        action: group.action(cx),
+        action: group.action(medium),
     });
     advice.collect()
 }
@@ -206,12 +205,25 @@ impl Group<'_> {
         }
     }
 
-    fn action(&self, cx: &Context<'_>) -> Markup {
+    /// Leads to the health checks of a service.
+    fn checks_of(&self, medium: Medium<'_>, service: &str) -> Markup {
+        match medium {
+            Medium::Page(cx) => {
+                let place = if self.cause == Cause::NoInstance { "*" } else { self.dc };
+                html! { a href={ (cx.page_of(place, "services").name(service)) "#instances" } { "Instances and checks of " (service) } }
+            }
+            Medium::Terminal => html! {
+                "Health checks of " (service) ": "
+                code { "causeway watch -type=checks -datacenter=" (self.dc) " -service=" (shell_word(service)) }
+            },
+        }
+    }
+
+    fn action(&self, medium: Medium<'_>) -> Markup {
         let lacks_policy =
             self.lookups.iter().any(|it| it.caller.answers.reason == Reason::NoPolicy);
         let dc = self.dc;
         let services = self.services();
-        let place = if self.cause == Cause::NoInstance { "*" } else { dc };
         html! {
             @match self.cause {
                 Cause::NoInstance => {
@@ -232,7 +244,7 @@ impl Group<'_> {
             }
             @for Lookups { service, caller } in self.by_service().take(LOOKUPS_SHOWN) {
                 p {
-                    a href={ (cx.page_of(place, "services").name(service)) "#instances" } { "Instances and checks of " (service) }
+                    (self.checks_of(medium, service))
                     @if let Some(pending) = &caller.answers.pending_return {
                         ". " @if self.lookups.len() > 1 { "From " (caller.datacenter) ": " } (sentence(&pending.text))
                     }

@@ -3,6 +3,10 @@
 use serde_json::{Value, json};
 
 use super::{FakeApi, MARKUP, get, hostile_api};
+use crate::{
+    api::Api,
+    summary::{self, State, Summary},
+};
 
 /// Three datacenters whose servers all run. `caller` has the fields of the lookups of `web` from dc1 that
 /// differ from the normal state.
@@ -222,4 +226,64 @@ async fn a_failover_is_headed_by_its_start() {
 #[tokio::test]
 async fn an_empty_timeline_says_what_it_leaves_out() {
     check(&with_events(&[]), "/ui/", &["fails without a failover policy"], &[]).await;
+}
+
+async fn summarize(api: &FakeApi) -> Summary {
+    summary::read(&Api::new(api.handle(), "token".to_owned())).await.unwrap()
+}
+
+#[tokio::test]
+async fn the_summary_has_the_advice_of_the_page() {
+    let summary = summarize(&federation("lost", &json!({}))).await;
+    assert_eq!((summary.state, summary.headline.as_str()), (State::Critical, "dc2 is lost"));
+    let action = summary.problems[0].action.join(" ");
+    assert!(action.ends_with("run `causeway federation remove dc2`."), "{action}");
+
+    let summary = summarize(&federation("healthy", &divided("too-few-healthy"))).await;
+    let problem = &summary.problems[0];
+    assert_eq!(summary.state, State::Warning);
+    assert_eq!(
+        problem.traffic,
+        ["Lookups of web from dc1 go to dc1 75 % (2 instances), dc2 25 % (2 instances)."]
+    );
+    assert!(problem.action[1].contains("`causeway watch -type=checks"), "{problem:?}");
+}
+
+#[tokio::test]
+async fn an_incomplete_summary_is_not_healthy() {
+    let mut api = federation("healthy", &json!({}));
+    assert_eq!(summarize(&api).await.state, State::Healthy);
+    assert_eq!(
+        summarize(&FakeApi { is_filtered: true, ..api.clone() }).await.state,
+        State::Unknown
+    );
+
+    api.answers.remove("/v1/federation/failover");
+    let summary = summarize(&api).await;
+    assert_eq!(
+        (summary.state, summary.missing[0].subject.as_str()),
+        (State::Unknown, "where lookups go")
+    );
+}
+
+#[tokio::test]
+async fn the_first_screen_of_a_healthy_federation_says_that_it_is_not_ready() {
+    let api = federation("healthy", &json!({}));
+    check(&api, "/ui/", &["are healthy</h1>", "not ready to lose dc2"], &[]).await;
+    assert!(summarize(&api).await.facts[2].text.contains("not ready to lose dc2"));
+}
+
+#[tokio::test]
+async fn rejected_servers_are_a_problem() {
+    let mut api = federation("healthy", &json!({}));
+    api.answers.get_mut("/v1/federation/status").unwrap()["Refused"] = json!([{ "Name": MARKUP }]);
+    check(&api, "/ui/", &["another cluster are rejected</h1>"], &[]).await;
+}
+
+#[tokio::test]
+async fn the_age_of_a_current_mirror_does_not_count_up() {
+    let mut api = federation("healthy", &json!({}));
+    let status = api.answers.get_mut("/v1/federation/status").unwrap();
+    status["Datacenters"][1]["MirrorAgeSeconds"] = json!(1.2);
+    check(&api, "/ui/", &["1 s</data>"], &[]).await;
 }

@@ -23,7 +23,7 @@ const RECENT_SHOWN: usize = 3;
 const RECENT_STEPS_SHOWN: usize = 20;
 
 pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
-    let timeline = read(cx).await?;
+    let timeline = read(cx.api).await?;
     let wanted = cx.request.query.get("q");
     let mut incidents = group(&timeline.events);
     incidents.retain(|incident| {

@@ -1,0 +1,88 @@
+//! The headline, what is said if nothing is wrong, and the advice that concerns no single datacenter or service.
+
+use answers::{
+    forecast::LookupOutcome,
+    status::{FederationStatus, Health},
+};
+use maud::{Markup, html};
+
+use super::{Advice, Medium, Severity};
+use crate::{readiness, situation::Situation, wording::count};
+
+/// Returns the class and the text of the heading.
+pub(crate) fn headline(
+    situation: &Situation<'_>,
+    most_urgent: Option<&Advice>,
+) -> (&'static str, String) {
+    let status = situation.status;
+    let all = status.datacenters.iter().filter(|dc| *dc.effective_health() != Health::Left).count();
+    match most_urgent {
+        Some(advice) => (advice.severity.class(), advice.title.clone()),
+        None if !situation.is_complete() => {
+            ("warning", "The state is only partly known".to_owned())
+        }
+        None if all == 1 => ("healthy", format!("{} is healthy", status.datacenter)),
+        None if all == 2 => ("healthy", "Both datacenters are healthy".to_owned()),
+        None => ("healthy", format!("All {all} datacenters are healthy")),
+    }
+}
+
+/// Returns subjects and what is known about them, for a situation that needs no advice.
+pub(crate) fn all_clear(
+    medium: Medium<'_>,
+    situation: &Situation<'_>,
+    reports: &readiness::Reports,
+) -> Vec<(&'static str, Markup)> {
+    let mut facts = vec![("Servers", html! { "Every datacenter responds and has a leader." })];
+
+    if situation.is_report_complete {
+        let remote = situation.report.count(LookupOutcome::Elsewhere);
+        let traffic = html! {
+            @if remote == 0 { "Every datacenter answers its own callers." }
+            @else { "Policies send lookups of " (count(remote, "service")) " to remote datacenters." }
+        };
+        facts.push(("Traffic now", traffic));
+    }
+
+    if let Some(warning) = readiness::warning(reports) {
+        let reasons = match medium {
+            Medium::Page(_) => html! { a href="#readiness" { "See the reasons" } },
+            Medium::Terminal => {
+                html! { "For the reasons, run " code { "causeway federation ready" } }
+            }
+        };
+        facts.push(("Next failure", html! { b { (warning) } " " (reasons) "." }));
+    }
+    facts
+}
+
+/// Returns the advice of an agent that cannot ask any server.
+pub(crate) fn no_servers(dc: &str, reason: &str) -> Advice {
+    Advice {
+        severity: Severity::Critical,
+        title: format!("This agent reaches no server of {dc}"),
+        evidence: html! { (reason) },
+        affected: html! { "Applications that use this agent: their writes fail." },
+        traffic: html! { "Lookups of services and DNS are answered from the last known state." },
+        action: html! {
+            b { "Check the servers of " (dc) ", and the network between them and this agent (port 8300)." }
+            " An agent in another datacenter can tell whether the whole datacenter is lost."
+        },
+    }
+}
+
+pub(super) fn refused_servers(status: &FederationStatus) -> Option<Advice> {
+    if status.refused.is_empty() {
+        return None;
+    }
+    Some(Advice {
+        severity: Severity::Warning,
+        title: "Servers of another cluster are rejected".to_owned(),
+        evidence: html! {
+            @for server in &status.refused { p { b { (server.name) } " at " (server.address) ": " (server.reason) } }
+        },
+        affected: html! { "The cluster of these servers, which cannot join the federation." },
+        traffic: html! { "No lookups have moved because of this." },
+        action: html! { b { "Rename one of the datacenters that have the same name." } },
+    })
+}

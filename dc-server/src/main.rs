@@ -2,7 +2,7 @@
 
 use std::{env, io, process::ExitCode};
 
-use cli::{Io, StartContext, account::IMAGE, release::Revision};
+use cli::{Io, StartContext, account::IMAGE, release::Revision, terminal::Terminal};
 use dc_server::{commands::COMMANDS, config::environment};
 
 /// Responses are built from many small allocations, which are cheaper with this allocator.
@@ -31,6 +31,6 @@ fn main() -> ExitCode {
     let mut input = io::stdin();
     let mut out = io::stdout();
     let mut err = io::stderr();
-    let io = Io::new(&mut input, &mut out, &mut err);
+    let io = Io::new(&mut input, &mut out, &mut err).on_terminal(Terminal::of(io::stdout()));
     cli::execute(&start, io)
 }

@@ -102,7 +102,7 @@ fn nodes(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         }
         rows.push(cells);
     }
-    call.print(columns(&rows))
+    call.show(columns(&rows))
 }
 
 fn services(call: &mut Invocation<'_>) -> anyhow::Result<()> {
@@ -131,7 +131,7 @@ fn services(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         writeln!(call.io.err, "No services match the given query - try expanding your search.")?;
         return Ok(());
     }
-    call.print(columns(&rows))
+    call.show(columns(&rows))
 }
 
 fn query<'a>(args: &'a ParsedArgs, filter: Option<&'a str>) -> Vec<(&'static str, &'a str)> {

@@ -9,14 +9,17 @@ use answers::forecast::{
     AnsweringInstances, Answers, CallerReport, FailoverReport, LookupOutcome, ServiceReport,
     UnreachableDatacenter, lookup_name,
 };
-use host::log::escape::escape;
+use api::config_entry::{SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER};
+use hyper::StatusCode;
 use serde_json::Value;
 use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
+    document::Document,
     response::ReadResponse,
     table::{EMPTY_CELL, columns, row},
+    terminal::Style,
     usage_error,
 };
 use crate::api_client::ApiClient;
@@ -72,7 +75,11 @@ fn permit_return(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         anyhow::bail!(usage_error("Either a service or -all must be specified."));
     };
     let path = format!("/v1/federation/failover/return/{service}");
-    let is_away = call.client()?.put(&path, &[], "").read_success("Error returning the lookups")?;
+    let mut client = call.client()?;
+    let is_away = client.put(&path, &[], "").read_success("Error returning the lookups")?;
+    if !is_away {
+        check_name(&mut client, service)?;
+    }
     call.print(if is_away {
         format!("Lookups of {service} may move back; \"failover status\" shows their progress")
     } else {
@@ -81,21 +88,63 @@ fn permit_return(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 }
 
 fn permit_everywhere(call: &mut Invocation<'_>, service: Option<String>) -> anyhow::Result<()> {
-    let end = service.map(|service| format!("/{service}")).unwrap_or_default();
+    let end = service.as_ref().map(|service| format!("/{service}")).unwrap_or_default();
     let mut client = call.client()?;
     let all = client.get("/v1/catalog/datacenters", &[]);
     let all: Vec<String> = all.read_json("Error retrieving the datacenters")?;
+    let mut is_away = false;
     for dc in all {
         let answer =
             client.put(&format!("/v1/federation/failover/return{end}"), &[("dc", &dc)], "");
         match answer.read_success(format!("Error returning the lookups of {dc}")) {
-            Ok(true) => call.print(format!("{dc}: lookups may move back"))?,
+            Ok(true) => {
+                is_away = true;
+                call.print(format!("{dc}: lookups may move back"))?;
+            }
             Ok(false) => call.print(format!("{dc}: no lookups have failed over"))?,
             Err(error) => {
                 writeln!(call.io.err, "{error:#}")?;
                 call.exit_code = 1;
             }
         }
+    }
+
+    match service {
+        Some(service) if !is_away => check_name(&mut client, &service),
+        _ => Ok(()),
+    }
+}
+
+/// Like [`require_service`]. A token may permit a return without permitting the report, so a failed read is no error.
+fn check_name(client: &mut ApiClient, service: &str) -> anyhow::Result<()> {
+    let response = client.get("/v1/federation/failover", &[("stale", ""), ("service", service)]);
+    match response.read_json::<FailoverReport>("Error reading the services") {
+        Ok(report) => require_service(client, service, &report),
+        Err(_) => Ok(()),
+    }
+}
+
+/// Fails if a name is certainly no service, so that a misspelled name does not look like a service without problems.
+/// `report` is about this service only. It includes the last known instances of lost datacenters.
+fn require_service(
+    client: &mut ApiClient,
+    service: &str,
+    report: &FailoverReport,
+) -> anyhow::Result<()> {
+    let has_gaps =
+        !report.unknown.is_empty() || !report.no_mirror.is_empty() || client.is_filtered();
+    if !report.services.is_empty() || has_gaps {
+        return Ok(());
+    }
+
+    let lacks_entry = |kind: &str| {
+        let response = client.get(&format!("/v1/config/{kind}/{service}"), &[("stale", "")]);
+        response.is_ok_and(|response| response.status == StatusCode::NOT_FOUND)
+    };
+    if [SERVICE_RESOLVER, SERVICE_ROUTER, SERVICE_SPLITTER].into_iter().all(lacks_entry) {
+        anyhow::bail!(
+            "There is no service {service:?}: it has no instance in any datacenter, and no failover policy. Check the name."
+        );
     }
     Ok(())
 }
@@ -149,6 +198,11 @@ fn explain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         reports.push(report);
         as_sent.push(json);
     }
+    let fullest = reports.iter().max_by_key(|report| report.services.len());
+    if let (Some(service), Some(report)) = (call.args.text("service"), fullest) {
+        require_service(&mut client, service, report)?;
+    }
+
     if call.wants_json()? {
         let is_list = call.args.value("lose") == Some("*");
         call.print_json(&if is_list { as_sent.into() } else { as_sent.remove(0) })?;
@@ -156,7 +210,7 @@ fn explain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         for (number, report) in reports.iter().enumerate() {
             let separator = if number == 0 { "" } else { "\n" };
             let is_forecast = !losses[number].is_empty();
-            call.print(format!("{separator}{}", format_report(report, is_forecast)))?;
+            call.show(Document::from(separator) + format_report(report, is_forecast))?;
         }
     }
     print_gaps(call, &client, reports.first().unwrap_or(&FailoverReport::default()))?;
@@ -181,7 +235,7 @@ fn fetch_report(
 }
 
 /// `is_forecast`: the report is about the loss of further datacenters than those that are lost now.
-fn format_report(report: &FailoverReport, is_forecast: bool) -> String {
+fn format_report(report: &FailoverReport, is_forecast: bool) -> Document {
     let lost: Vec<&str> = report.lost.iter().map(Datacenter::as_str).collect();
     let title = match &*lost {
         [] => "Current state:".to_owned(),
@@ -193,16 +247,20 @@ fn format_report(report: &FailoverReport, is_forecast: bool) -> String {
         rows.extend(service_rows(service));
     }
     let mut text = match rows.len() {
-        1 => format!("{title}\n\nNo services to report."),
-        _ => format!("{title}\n\n{}", columns(&rows)),
+        1 => Document::from(title) + "\n\nNo services to report.",
+        _ => Document::from(title) + "\n\n" + columns(&rows),
     };
     let sizes = size_rows(report);
     if sizes.len() > 1 && !is_forecast {
-        text.push_str(&format!("\n\n{}", columns(&sizes)));
+        text = text + "\n\n" + columns(&sizes);
     }
-    for (names, label) in [(&report.nowhere, "Unavailable"), (&report.overloaded, "Overloaded")] {
+    for (names, label, style) in [
+        (&report.nowhere, "Unavailable", Style::Bad),
+        (&report.overloaded, "Overloaded", Style::Warning),
+    ] {
         if !names.is_empty() {
-            text.push_str(&format!("\n\n{label}: {}", escape(&names.join(", "))));
+            text =
+                text + "\n\n" + Document::painted(style, format!("{label}: {}", names.join(", ")));
         }
     }
     text

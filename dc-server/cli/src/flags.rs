@@ -314,20 +314,8 @@ pub fn help(flags: &[Flag]) -> String {
 
 /// Wraps and indents text.
 pub fn wrap(text: &str, indent: &str) -> String {
-    let mut lines = String::new();
-    let mut line = indent.to_owned();
-    for word in text.split_whitespace() {
-        if line.len() > indent.len() && line.len() + 1 + word.len() > HELP_WIDTH {
-            lines.push_str(line.trim_end());
-            lines.push('\n');
-            line = indent.to_owned();
-        }
-        if line.len() > indent.len() {
-            line.push(' ');
-        }
-        line.push_str(word);
-    }
-    lines + line.trim_end() + "\n"
+    let lines = crate::terminal::wrap(text, HELP_WIDTH.saturating_sub(indent.len()));
+    lines.iter().map(|line| format!("{indent}{line}").trim_end().to_owned() + "\n").collect()
 }
 
 /// Returns the known name that is most similar to a misspelled one.

@@ -41,7 +41,7 @@ pub(super) fn without_command(start: &StartContext, io: &mut Io<'_>) -> io::Resu
         None if group.is_none() && name.starts_with('-') => {
             format!(": options follow the command, as in \"{program} agent {name}\"")
         }
-        None => flags::nearest(subcommands(start, group).into_keys(), name)
+        None => suggestion(start, group, name)
             .map_or(String::new(), |name| format!(", did you mean {name}?")),
     };
     let (caller, kind) = match group {
@@ -51,6 +51,17 @@ pub(super) fn without_command(start: &StartContext, io: &mut Io<'_>) -> io::Resu
     writeln!(io.err, "{caller} has no {kind} {name:?}{hint}")?;
     writeln!(io.err, "\nRun \"{caller} -help\" for a list of {kind}s.")?;
     Ok(if group.is_some() { 1 } else { COMMAND_NOT_FOUND })
+}
+
+/// Prefers the commands whose group was left out, as in `drain` for `federation drain`, to a similar name.
+fn suggestion(start: &StartContext, group: Option<&str>, name: &str) -> Option<String> {
+    let commands = start.all_commands().map(|command| command.name);
+    let is_meant = |command: &&str| command.split_once(' ').is_some_and(|(_, rest)| rest == name);
+    let in_groups = Vec::from_iter(commands.filter(is_meant));
+    if group.is_none() && !in_groups.is_empty() {
+        return Some(in_groups.join(" or "));
+    }
+    flags::nearest(subcommands(start, group).into_keys(), name).map(str::to_owned)
 }
 
 /// Returns the innermost group that the arguments name.
@@ -133,13 +144,13 @@ pub fn command(command: &CliCommand, program: &str) -> String {
         let line = line.replace('%', program);
         text.push_str(format!("\n  {line}").trim_end_matches(' '));
     }
-    let api = api_client::flags(command.api);
-    if !api.is_empty() {
-        text.push_str(&format!("\n\nHTTP API Options\n{}", flags::help(&api).trim_end()));
-    }
     let own = (command.flags)();
     if !own.is_empty() {
         text.push_str(&format!("\n\nCommand Options\n{}", flags::help(&own).trim_end()));
+    }
+    let api = api_client::flags(command.api);
+    if !api.is_empty() {
+        text.push_str(&format!("\n\nHTTP API Options\n{}", flags::help(&api).trim_end()));
     }
     text + "\n"
 }

@@ -143,15 +143,15 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     };
     let is_complete = match (mode, call.args.is_set("verify")) {
         (TransferMode::DryRun, true) => {
-            call.print(report::comparison(&result, &transfer.preflight.notes))?;
+            call.show(report::comparison(&result, &transfer.preflight.notes))?;
             result.is_complete()
         }
         (TransferMode::DryRun, false) => {
-            call.print(report::summary(&result, &transfer.preflight.notes, mode))?;
+            call.show(report::summary(&result, &transfer.preflight.notes, mode))?;
             !result.has_problems()
         }
         (TransferMode::Write, _) => {
-            call.print(report::summary(&result, &transfer.preflight.notes, mode))?;
+            call.show(report::summary(&result, &transfer.preflight.notes, mode))?;
             call.print(report::verdict(&result))?;
             result.is_complete()
         }

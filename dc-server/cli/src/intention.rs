@@ -122,7 +122,7 @@ fn get(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     fields.extend(meta.map(|(key, value)| (format!("Meta[{key}]"), value.to_string())));
     fields.extend(rfc_850(&intention.created_at).map(|time| ("Created At".to_owned(), time)));
     let rows = fields.iter().map(|(name, value)| row([&format!("{name}:"), value]));
-    call.print(table::columns(&rows.collect::<Vec<_>>()))
+    call.show(table::columns(&rows.collect::<Vec<_>>()))
 }
 
 /// Formats a time as Consul does; `None` if it is unknown.
@@ -155,7 +155,7 @@ fn list_all(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         call.exit_code = EMPTY_LIST;
         return Ok(writeln!(call.io.err, "There are no intentions.")?);
     }
-    call.print(table::format(
+    call.show(table::format(
         intentions,
         &[
             ("ID", &|it| it.id.to_string()),

@@ -15,6 +15,7 @@ pub mod account;
 pub mod api_client;
 pub mod aws;
 pub mod config_text;
+pub mod document;
 pub mod interrupt;
 pub mod logging;
 pub mod output;
@@ -23,6 +24,7 @@ pub mod secret_pairs;
 pub mod settings_file;
 pub mod snapshot;
 pub mod table;
+pub mod terminal;
 
 mod acl;
 mod agent;
@@ -72,8 +74,10 @@ use serde_json::{Map, Serializer, Value, ser::PrettyFormatter};
 use tokio::runtime::Builder;
 
 use self::{
+    document::Document,
     flags::{ArgumentCount, Flag, FlagError, ParsedArgs},
     output::Output,
+    terminal::Terminal,
 };
 use crate::api_client::ApiClient;
 
@@ -300,6 +304,12 @@ impl<'a> Io<'a> {
     pub fn new(input: &'a mut dyn Read, out: &'a mut dyn Write, err: &'a mut dyn Write) -> Self {
         Self { input, out: Output::new(out), err: Output::new(err) }
     }
+
+    /// Sets the terminal that shows standard output; `None` for a pipe or a file.
+    pub fn on_terminal(mut self, terminal: Option<Terminal>) -> Self {
+        self.out.set_terminal(terminal);
+        self
+    }
 }
 
 /// Arguments and environment of the process.
@@ -352,6 +362,11 @@ impl<'a> Invocation<'a> {
     pub fn print(&mut self, line: impl AsRef<[u8]>) -> anyhow::Result<()> {
         self.io.out.write_all(line.as_ref())?;
         Ok(self.io.out.write_all(b"\n")?)
+    }
+
+    /// Prints a document to standard output, fitted to the terminal if there is one.
+    pub fn show(&mut self, document: Document) -> anyhow::Result<()> {
+        Ok(self.io.out.show(&document)?)
     }
 
     /// Prints a text of a user as one line.
@@ -527,16 +542,18 @@ fn run_one_shot(
         io.out.write_all(help::command(command, &start.program).as_bytes())?;
         return Ok(0);
     }
+    let terminal = io.out.terminal();
     let mut call = Invocation {
         program: &start.program,
         args: &args,
         env: &start.env,
         working_dir: &start.working_dir,
         revision: start.revision,
-        io: Io::new(&mut *io.input, io.out.raw(), io.err.raw()),
+        io: Io::new(&mut *io.input, io.out.raw(), io.err.raw()).on_terminal(terminal),
         exit_code: 0,
     };
     let outcome = run(&mut call);
+    call.io.out.end_progress()?;
     call.io.out.flush()?;
     let outcome = outcome.map(|()| call.exit_code);
     match outcome {
@@ -568,7 +585,7 @@ fn find_command(start: &StartContext, args: &[String]) -> Option<(&'static CliCo
 const JSON_INDENT: &str = "    ";
 
 /// Output format of commands that print tables.
-const FORMAT: Flag =
+pub const FORMAT: Flag =
     Flag::new("format=format", "Output format: pretty or json. The default is pretty.");
 
 /// Filter of commands that list something.

@@ -9,8 +9,7 @@ mod syslog;
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
-    fs,
-    io::{self, IsTerminal},
+    fs, io,
     os::unix::fs::MetadataExt,
     panic,
     path::Path,
@@ -34,6 +33,7 @@ use tracing_subscriber::{
 pub use self::{spans::SpanExport, streams::LogStreams};
 
 use self::{lines::EscapedLines, syslog::SyslogLines};
+use crate::terminal::Terminal;
 
 /// Where and how to log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -152,7 +152,7 @@ pub fn start_with_syslog(
     let mut outputs = Vec::new();
     if !config.file.as_ref().is_some_and(|file| config.file_only || is_stdout(&file.path)) {
         let writer = stdout.clone();
-        let colours = io::stdout().is_terminal();
+        let colours = Terminal::of(io::stdout()).is_some_and(|terminal| terminal.has_colours);
         outputs.push(format_layer(config.json, colours, move || writer.clone()));
     }
     if let Some(writer) = file.clone() {

@@ -10,6 +10,7 @@ use topology::MemberStatus;
 
 use super::{
     CliCommand, FILTER, FORMAT, Invocation,
+    document::Document,
     response::ReadResponse,
     table::{columns, row},
 };
@@ -64,8 +65,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     match (call.wants_json()?, call.args.is_set("detailed")) {
         (true, _) => call.print_json(&members.iter().map(as_json).collect()),
         (false, _) if members.is_empty() => Ok(()),
-        (false, true) => call.print(detailed(&members)),
-        (false, false) => call.print(standard(&members)),
+        (false, true) => call.show(detailed(&members)),
+        (false, false) => call.show(standard(&members)),
     }
 }
 
@@ -102,7 +103,7 @@ fn build(member: &Member) -> &str {
     }
 }
 
-fn standard(members: &[Member]) -> String {
+fn standard(members: &[Member]) -> Document {
     let mut rows =
         vec![row(["Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Segment"])];
     for member in members {
@@ -120,7 +121,7 @@ fn standard(members: &[Member]) -> String {
     columns(&rows)
 }
 
-fn detailed(members: &[Member]) -> String {
+fn detailed(members: &[Member]) -> Document {
     let mut rows = vec![row(["Node", "Address", "Status", "Tags"])];
     for member in members {
         let value = |name: &str, value| if name == "segment" { segment(member) } else { value };

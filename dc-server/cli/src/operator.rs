@@ -88,7 +88,7 @@ fn list_peers(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             row.push(site);
         }
     }
-    call.print(columns(&rows))
+    call.show(columns(&rows))
 }
 
 /// The command prints `Voter` before `ProtocolVersion`, unlike the API. Scripts may compare its output.

@@ -1,6 +1,6 @@
-//! Formats tables with aligned columns, separated by two spaces.
+//! Builds tables from rows or from items.
 
-use host::log::escape::escape;
+use crate::document::Document;
 
 /// Placeholder for a value that is unknown or does not apply.
 pub(crate) const EMPTY_CELL: &str = "-";
@@ -10,44 +10,23 @@ pub(crate) fn known<T>(value: Option<T>, format: impl FnOnce(T) -> String) -> St
     value.map_or_else(|| EMPTY_CELL.to_owned(), format)
 }
 
-/// Cells with more characters do not widen their column, so that a single long name does not make all
-/// lines long. IPv6 addresses and UUIDs are shorter.
-const ALIGNED_LEN_MAX: usize = 48;
-
-/// Aligns the columns, and escapes the text of the cells. The result has no trailing line break.
-pub fn columns(rows: &[Vec<String>]) -> String {
-    let rows: Vec<Vec<_>> =
-        rows.iter().map(|row| row.iter().map(|cell| escape(cell)).collect()).collect();
-    let count = rows.iter().map(Vec::len).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..count)
-        .map(|i| {
-            let cells = rows.iter().filter_map(|row| row.get(i)).map(|cell| cell.chars().count());
-            cells.filter(|len| *len <= ALIGNED_LEN_MAX).max().unwrap_or(0)
-        })
-        .collect();
-    let lines: Vec<String> = rows
-        .iter()
-        .map(|row| {
-            let cells: Vec<String> =
-                row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
-            cells.join("  ").trim_end().to_owned()
-        })
-        .collect();
-    lines.join("\n")
+/// Makes a table of the rows. It has no trailing line break.
+pub fn columns(rows: &[Vec<String>]) -> Document {
+    Document::table(rows.to_vec())
 }
 
 /// The title of a column, and its content in the row of an item.
 pub type Column<'a, T> = (&'a str, &'a dyn Fn(&T) -> String);
 
 /// Formats a table with a row for each item.
-pub fn format<T>(items: impl IntoIterator<Item = T>, titled: &[Column<'_, T>]) -> String {
+pub fn format<T>(items: impl IntoIterator<Item = T>, titled: &[Column<'_, T>]) -> Document {
     let mut rows = vec![titled.iter().map(|(title, _)| (*title).to_owned()).collect()];
     rows.extend(
         items
             .into_iter()
             .map(|item| titled.iter().map(|(_, content)| content(&item)).collect::<Vec<_>>()),
     );
-    columns(&rows)
+    Document::table(rows)
 }
 
 pub fn row<const N: usize>(cells: [&str; N]) -> Vec<String> {
@@ -61,20 +40,20 @@ mod tests {
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
         let rows = [row(["Node", "ID"]), row(["n", "12345"]), row(["longer", ""])];
-        assert_eq!(columns(&rows), "Node    ID\nn       12345\nlonger");
-        assert_eq!(columns(&[]), "");
+        assert_eq!(columns(&rows).to_string(), "Node    ID\nn       12345\nlonger");
+        assert_eq!(columns(&[]).to_string(), "");
     }
 
     #[test]
     fn cells_cannot_add_rows_or_control_the_terminal() {
         let rows = [row(["a\nforged  row", "b"]), row(["\u{1b}[2J", "\u{202e}c"])];
-        assert_eq!(columns(&rows), "a\\nforged  row  b\n\\u001b[2J       \\u202ec");
+        assert_eq!(columns(&rows).to_string(), "a\\nforged  row  b\n\\u001b[2J       \\u202ec");
     }
 
     #[test]
     fn a_long_cell_only_makes_its_own_line_long() {
-        let long = "x".repeat(ALIGNED_LEN_MAX + 1);
+        let long = "x".repeat(49);
         let rows = [row(["Node", "ID"]), row([&long, "1"]), row(["n", "2"])];
-        assert_eq!(columns(&rows), format!("Node  ID\n{long}  1\nn     2"));
+        assert_eq!(columns(&rows).to_string(), format!("Node  ID\n{long}  1\nn     2"));
     }
 }

@@ -487,3 +487,16 @@ fn help_uses_the_name_of_the_executable() {
     assert_eq!(exit_code(execute(&start("consul", &["keygen", "-h"], &[]), io)), 0);
     assert!(String::from_utf8(out).unwrap().starts_with("Usage: consul keygen"));
 }
+
+#[test]
+fn help_lists_the_own_flags_first() {
+    let help = run_cli(&["federation", "drain", "-help"], &[], "").out;
+    assert!(help.find("\n  -wait").unwrap() < help.find("\n  -http-addr").unwrap(), "{help}");
+}
+
+#[test]
+fn a_subcommand_without_its_group_is_suggested() {
+    let error = |name: &str| run_cli(&[name], &[], "").err;
+    assert!(error("drain").contains("did you mean federation drain?"));
+    assert!(error("return").contains("did you mean failover return or federation return?"));
+}

@@ -34,12 +34,12 @@ use drills::{
         script::{DrillScript, DrillSource},
         summary::{self, RunMetadata},
     },
-    processes::progress::{ProgressReporter, StderrProgress},
+    processes::progress::ProgressReporter,
     report::{DrillReport, files, text},
 };
 use topology::{Datacenter, plan::TopologyPlan};
 
-use crate::commands::plan_runner;
+use crate::commands::{plan_runner, progress::StderrProgress};
 
 const USAGE: &str = "\
 Usage: causeway drill <drill> [options]

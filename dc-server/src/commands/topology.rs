@@ -18,7 +18,7 @@ use drills::{
     processes::{
         Keep, LocalFederation, RelayScope,
         layout::{DNS_PORT, FederationLayout, GatewayLayout, WAN_PORT},
-        progress::{ProgressReporter, StderrProgress},
+        progress::ProgressReporter,
         proxies::{ProxyLayout, UpstreamRoute},
         services::ServiceInstance,
     },
@@ -26,7 +26,7 @@ use drills::{
 use host::log::output::{NonBlockingOutput, OutputTarget};
 use topology::plan::TopologyPlan;
 
-use crate::commands::plan_runner;
+use crate::commands::{plan_runner, progress::StderrProgress};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(90);
 

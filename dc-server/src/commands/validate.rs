@@ -107,7 +107,7 @@ fn report_consul(call: &mut Invocation<'_>, request: &ConfigSources) -> anyhow::
         }),
         ("Location", &|it| it.location.clone()),
     ];
-    call.print(table::format(&report.settings, &columns))?;
+    call.show(table::format(&report.settings, &columns))?;
     let mut reason = "";
     for correction in &report.corrections {
         if reason != correction.reason {

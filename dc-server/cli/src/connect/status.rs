@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::{
     CliCommand, FORMAT, Invocation,
     api_client::ApiClient,
+    document::Document,
     import::now_ms,
     response::{ReadResponse, plain},
     table::{self, EMPTY_CELL, known},
@@ -68,8 +69,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     let origin = if own.is_external { "external" } else { "built-in" };
     let domain = escape(&own.trust_domain);
-    call.print(format!("Trust domain: {domain}\nAuthority: {origin}\n\n{}\n", roots(&own.roots)))?;
-    call.print(intermediates(&datacenters, &own.active_root_id, now))
+    call.print(format!("Trust domain: {domain}\nAuthority: {origin}\n"))?;
+    call.show(roots(&own.roots) + "\n")?;
+    call.show(intermediates(&datacenters, &own.active_root_id, now))
 }
 
 fn read(client: &mut ApiClient, name: String) -> DatacenterCa {
@@ -110,7 +112,7 @@ impl DatacenterCa {
     }
 }
 
-fn roots(roots: &[Root]) -> String {
+fn roots(roots: &[Root]) -> Document {
     table::format(
         roots,
         &[
@@ -123,7 +125,7 @@ fn roots(roots: &[Root]) -> String {
     )
 }
 
-fn intermediates(datacenters: &[DatacenterCa], active_root: &str, now: Timestamp) -> String {
+fn intermediates(datacenters: &[DatacenterCa], active_root: &str, now: Timestamp) -> Document {
     let state = |dc: &&DatacenterCa| {
         let has_active_root = dc.certificate().is_some_and(|it| *it.root_id == *active_root);
         let state = if has_active_root { "valid" } else { "signed by another root" };

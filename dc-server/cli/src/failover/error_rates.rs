@@ -14,6 +14,7 @@ use serde_json::Value;
 use crate::{
     Invocation,
     api_client::ApiClient,
+    document::Document,
     response::ReadResponse,
     table::{columns, known, row},
 };
@@ -26,7 +27,7 @@ pub(super) fn print_all(call: &mut Invocation<'_>, client: &mut ApiClient) -> an
     match &*answer.rates {
         _ if call.wants_json()? => call.print_json(&json)?,
         [] => call.print("No requests were reported")?,
-        rates => call.print(format_rates(&answer, rates))?,
+        rates => call.show(format_rates(&answer, rates))?,
     }
     for UnreachableDatacenter { datacenter, reason } in &answer.unknown {
         writeln!(
@@ -47,15 +48,12 @@ pub(super) fn available(call: &Invocation<'_>, client: &mut ApiClient) -> ErrorR
 }
 
 /// Returns `None` without reports.
-pub(super) fn format_highest(answer: &ErrorRates) -> Option<String> {
+pub(super) fn format_highest(answer: &ErrorRates) -> Option<Document> {
     let (highest, others) = answer.rates.split_at(answer.rates.len().min(HIGHEST_SHOWN));
     let table = (!highest.is_empty()).then(|| format_rates(answer, highest))?;
     Some(match others.len() {
         0 => table,
-        count => format!(
-            "{table}
-and {count} more (-errors)"
-        ),
+        count => table + format!("\nand {count} more (-errors)"),
     })
 }
 
@@ -71,7 +69,7 @@ fn fetch(
         .read_with_json("Error reading the error rates")
 }
 
-fn format_rates(answer: &ErrorRates, rates: &[ErrorRate]) -> String {
+fn format_rates(answer: &ErrorRates, rates: &[ErrorRate]) -> Document {
     let mut rows = vec![row([
         "Service",
         "Answered by",
@@ -101,9 +99,10 @@ fn format_rates(answer: &ErrorRates, rates: &[ErrorRate]) -> String {
             gaps.entry(gap).or_default().insert(&rate.service);
         }
     }
-    let mut text = format!("Requests in the last {} s:\n{}", answer.window_seconds, columns(&rows));
+    let mut text = Document::from(format!("Requests in the last {} s:\n", answer.window_seconds))
+        + columns(&rows);
     for (gap, services) in gaps {
-        text += &format!("\nNot checked for {}: {gap}", Vec::from_iter(services).join(", "));
+        text = text + format!("\nNot checked for {}: {gap}", Vec::from_iter(services).join(", "));
     }
     text
 }

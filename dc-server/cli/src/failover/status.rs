@@ -17,9 +17,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use topology::Datacenter;
 
-use super::{error_rates, fetch_report, format_shares, print_gaps};
+use super::{check_name, error_rates, fetch_report, format_shares, print_gaps, require_service};
 use crate::{
     CliCommand, FORMAT, Invocation,
+    document::Document,
     response::list,
     table::{EMPTY_CELL, columns, known, row},
 };
@@ -94,6 +95,9 @@ struct FailingPath<'a> {
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
     if call.args.is_set("errors") {
+        if let Some(service) = call.args.text("service") {
+            check_name(&mut client, service)?;
+        }
         return error_rates::print_all(call, &mut client);
     }
     let is_json = call.wants_json()?;
@@ -101,6 +105,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 
     // Servers without a leader answer lookups, too.
     let (report, as_sent) = fetch_report(call, &mut client, &[("stale", "")])?;
+    if let Some(service) = call.args.text("service") {
+        require_service(&mut client, service, &report)?;
+    }
     let error_rates =
         if is_list { ErrorRates::default() } else { error_rates::available(call, &mut client) };
     let status = Status {
@@ -120,7 +127,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     } else if is_json {
         call.print_json(&json!(status))?;
     } else {
-        call.print(status.format())?;
+        call.show(status.format())?;
     }
     for dc in status.lost {
         writeln!(call.io.err, "{dc} is lost, so its callers are not listed")?;
@@ -186,10 +193,10 @@ fn reasons(answers: &Answers) -> Vec<String> {
 }
 
 impl Status<'_> {
-    fn format(&self) -> String {
+    fn format(&self) -> Document {
         let mut parts = Vec::new();
         if self.lookups.is_empty() {
-            parts.push("No service has moved".to_owned());
+            parts.push(Document::from("No service has moved"));
         } else {
             let mut rows = vec![row(["Service", "Callers", "Answered by", "Moved", "Reason"])];
             rows.extend(self.lookups.iter().map(AffectedLookup::row));
@@ -202,11 +209,11 @@ impl Status<'_> {
                 let error = escape(path.error);
                 row([path.service, path.callers.as_str(), path.datacenter.as_str(), &error])
             }));
-            parts.push(format!("Failed paths:\n{}", columns(&rows)));
+            parts.push(Document::from("Failed paths:\n") + columns(&rows));
         }
 
         parts.extend(error_rates::format_highest(&self.error_rates));
-        parts.join("\n\n")
+        Document::paragraphs(parts)
     }
 }
 

@@ -8,6 +8,7 @@ use time::macros::format_description;
 use super::format_time;
 use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
+    document::Document,
     response::ReadResponse,
     table::{EMPTY_CELL, columns, known, row},
     usage_error,
@@ -48,14 +49,15 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if diagnosis.paths.iter().any(|path| !path.problems.is_empty()) {
         call.exit_code = EXIT_PROBLEM;
     }
-    if is_json { call.print_json(&json) } else { call.print(format_diagnosis(&diagnosis)) }
+    if is_json { call.print_json(&json) } else { call.show(format_diagnosis(&diagnosis)) }
 }
 
-fn format_diagnosis(Diagnosis { from, paths }: &Diagnosis) -> String {
+fn format_diagnosis(Diagnosis { from, paths }: &Diagnosis) -> Document {
     if paths.is_empty() {
         return format!(
             "{from} knows no other server. To test one that has not joined, name its address."
-        );
+        )
+        .into();
     }
     let titles = row([
         "Server",
@@ -77,7 +79,7 @@ fn format_diagnosis(Diagnosis { from, paths }: &Diagnosis) -> String {
         problems if problems.is_empty() => "No problems found.".to_owned(),
         problems => format!("Problems:{problems}"),
     };
-    format!("Paths from {from}:\n\n{}\n\n{summary}", columns(&rows))
+    Document::from(format!("Paths from {from}:\n\n")) + columns(&rows) + "\n\n" + summary
 }
 
 fn path_row(path: &TestedPath) -> Vec<String> {

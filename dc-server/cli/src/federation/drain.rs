@@ -11,15 +11,21 @@ use host::log::escape::escape;
 use serde_json::Value;
 use topology::{
     Datacenter,
-    drain::DrainState::{Drained, Draining, Planned, Returning},
+    drain::{
+        DrainState::{Drained, Draining, Planned, Returned, Returning},
+        STEP_PERCENT,
+    },
 };
 
 use super::{DATE_AND_TIME, datacenter, format_time};
 use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
     api_client::ApiClient,
+    document::Document,
+    import::now_ms,
     response::ReadResponse,
     table::{columns, row},
+    terminal::time_left,
     usage_error,
 };
 
@@ -81,10 +87,44 @@ pub(crate) const RETURN: CliCommand = CliCommand {
     flags: flags! {
         "over=duration" => "How long it takes until all lookups have returned. By default, as long as the drain.",
         "now" => "End the drain at once, whatever the state of the datacenter.",
+        "wait" => "Wait until all lookups have moved back. Exits with 2 if another drain begins.",
         FORMAT,
     },
     ..CliCommand::for_agent(return_lookups)
 };
+
+/// What `-wait` waits for.
+#[derive(Debug, Clone, Copy)]
+enum Goal {
+    Drain,
+    /// The version is that of the record in which the return has begun.
+    Return {
+        version: u64,
+    },
+}
+
+impl Goal {
+    /// Tells whether the record has the change. If another datacenter has made the change, it arrives later.
+    fn has_begun(self, drain: &DrainStatus) -> bool {
+        match self {
+            Goal::Drain => drain.is_active(),
+            Goal::Return { version } => drain.version >= version,
+        }
+    }
+
+    /// Returns whether the goal was reached; `None` while the steps continue.
+    fn outcome(self, drain: &DrainStatus) -> Option<bool> {
+        match self {
+            Goal::Drain => {
+                let is_over = drain.is_paused()
+                    || drain.cut_off
+                    || !matches!(drain.state, Known(Planned | Draining));
+                is_over.then_some(drain.state == Drained && !drain.is_paused())
+            }
+            Goal::Return { .. } => (drain.state != Returning).then_some(drain.state == Returned),
+        }
+    }
+}
 
 fn drain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let changes = ["pause", "resume", "wait"].iter().any(|flag| call.args.is_set(flag))
@@ -108,29 +148,36 @@ fn drain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             return print_change(call, &answer, &json);
         }
     }
-    wait(call, &mut client, &dc)
+    wait(call, &mut client, &dc, Goal::Drain)
 }
 
-/// Waits until a datacenter is drained, and prints its status whenever it changes.
-fn wait(call: &mut Invocation<'_>, client: &mut ApiClient, dc: &str) -> anyhow::Result<()> {
+/// Prints the status of a drain whenever it changes. A terminal shows the steps in its line of progress instead.
+fn wait(
+    call: &mut Invocation<'_>,
+    client: &mut ApiClient,
+    dc: &str,
+    goal: Goal,
+) -> anyhow::Result<()> {
     let mut printed = None;
     let mut polls = 0;
     loop {
         let (all, json) = drains(client)?;
         let position = all.iter().position(|drain| drain.datacenter.eq_ignore_ascii_case(dc));
         polls += 1;
-        let is_active = position.is_some_and(|at| all[at].is_active());
-        if !is_active && printed.is_none() && polls <= START_POLLS_MAX {
+        let has_begun = position.is_some_and(|at| goal.has_begun(&all[at]));
+        if !has_begun && printed.is_none() && polls <= START_POLLS_MAX {
             client.pause(WAIT_INTERVAL);
             continue;
         }
         let position = position.with_context(|| format!("{dc} has no drain"))?;
         let drain = &all[position];
-        let is_over =
-            drain.is_paused() || drain.cut_off || !matches!(drain.state, Known(Planned | Draining));
+        let outcome = goal.outcome(drain);
+        let is_over = outcome.is_some();
+
         let progress = Some((
             drain.state.clone(),
-            drain.share,
+            (!call.io.out.shows_progress()).then_some(drain.share),
+            drain.return_waits_for.clone(),
             drain.remaining.clone(),
             drain.unknown.clone(),
         ));
@@ -140,22 +187,46 @@ fn wait(call: &mut Invocation<'_>, client: &mut ApiClient, dc: &str) -> anyhow::
         } else if !is_json && (is_over || progress != printed) {
             call.print(describe(drain))?;
         }
-        if is_over {
-            call.exit_code = if drain.state == Drained && !drain.is_paused() { 0 } else { REFUSED };
+        if let Some(is_reached) = outcome {
+            call.exit_code = if is_reached { 0 } else { REFUSED };
             return Ok(());
         }
+
         printed = progress;
+        call.io.out.progress(&progress_line(drain, now_ms()))?;
         client.pause(WAIT_INTERVAL);
     }
+}
+
+/// Returns the headline with the time of the remaining steps. For example, at 40 % of a drain over 10 minutes, 12
+/// steps of 30 s remain, less the time since the last step.
+fn progress_line(drain: &DrainStatus, now_ms: u64) -> String {
+    let percent_left =
+        if drain.state == Returning { drain.share } else { 100_u8.saturating_sub(drain.share) };
+    if percent_left == 0 || drain.return_waits_for.is_some() {
+        return headline(drain);
+    }
+
+    let time_ms = |percent: u8| drain.over_ms.saturating_mul(u64::from(percent)) / 100;
+    let in_step_ms = now_ms.saturating_sub(drain.stepped_ms).min(time_ms(STEP_PERCENT));
+    let left = Duration::from_millis(time_ms(percent_left).saturating_sub(in_step_ms));
+    format!("{}, {}", headline(drain), time_left(left))
 }
 
 fn return_lookups(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let dc = datacenter(call)?;
     let mut query = call.args.parameters(&["over"]);
     query.extend(call.args.switches(&["now"]));
-    let answer = call.client()?.put(&format!("/v1/federation/return/{dc}"), &query, "");
-    let (answer, json) = answer.read_with_json(format!("Error returning the lookups of {dc}"))?;
-    print_change(call, &answer, &json)
+    let mut client = call.client()?;
+    let answer = client.put(&format!("/v1/federation/return/{dc}"), &query, "");
+    let (answer, json): (DrainAnswer, _) =
+        answer.read_with_json(format!("Error returning the lookups of {dc}"))?;
+    match &answer.drain {
+        Some(drain) if call.args.is_set("wait") => {
+            wait(call, &mut client, dc, Goal::Return { version: drain.version })
+        }
+        _ => print_change(call, &answer, &json),
+    }
 }
 
 /// Prints the drain, or why it is refused. `json` is the answer as it was sent.
@@ -173,12 +244,12 @@ fn print_change(
     let rows = answer.objections.iter().map(|it| row(["", &it.rule, &it.subject, &it.text]));
     let rows = columns(&rows.collect::<Vec<_>>());
     let Some(drain) = &answer.drain else {
-        return call.print(format!(
-            "Refused. Remove the cause, or override a rule (-override=RULE or RULE:SERVICE):\n{rows}"
-        ));
+        let advice =
+            "Refused. Remove the cause, or override a rule (-override=RULE or RULE:SERVICE):\n";
+        return call.show(Document::from(advice) + rows);
     };
     if !answer.objections.is_empty() {
-        call.print(format!("Overridden:\n{rows}"))?;
+        call.show(Document::from("Overridden:\n") + rows)?;
     }
     let prefix = if call.args.is_set("dry-run") {
         "The drain would be accepted. Nothing was changed.\n"
@@ -295,4 +366,26 @@ fn describe(drain: &DrainStatus) -> String {
     }
     add("no answer from", &names(&drain.unknown));
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_has_the_time_of_the_remaining_steps() {
+        let line = |state, now_ms| {
+            let drain = DrainStatus {
+                datacenter: "dc2".to_owned(),
+                state: Known(state),
+                share: 40,
+                over_ms: 600_000,
+                ..DrainStatus::default()
+            };
+            progress_line(&drain, now_ms)
+        };
+        assert_eq!(line(Draining, 10_000), "dc2: draining, the drain is at 40 %, 5m50s left");
+        assert_eq!(line(Returning, 10_000), "dc2: returning, the drain is at 40 %, 3m50s left");
+        assert!(line(Draining, 900_000).ends_with("5m30s left"), "a late step is still to come");
+    }
 }

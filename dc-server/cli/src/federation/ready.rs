@@ -10,8 +10,10 @@ use time::macros::format_description;
 use super::{DATE_AND_TIME, datacenter, format_time};
 use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
+    document::Document,
     response::ReadResponse,
     table::{columns, row},
+    terminal::Style,
 };
 
 /// Maximum number of printed findings for each datacenter. `-format=json` has all.
@@ -61,7 +63,7 @@ fn accept(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if rows.is_empty() {
         return call.print(format!("Nothing is accepted for {dc}"));
     }
-    call.print(format!("Accepted for {dc}:\n{}", columns(&rows)))
+    call.show(Document::from(format!("Accepted for {dc}:\n")) + columns(&rows))
 }
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
@@ -79,31 +81,37 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if call.wants_json()? {
         return call.print_json(&json);
     }
-    let reports: Vec<String> = reports.iter().map(format_report).collect();
-    call.print(reports.join("\n\n"))
+    call.show(Document::paragraphs(reports.iter().map(format_report)))
 }
 
-fn format_report(report: &ReadinessReport) -> String {
+fn format_report(report: &ReadinessReport) -> Document {
     let dc = &report.datacenter;
-    let ready = report.ready.as_str();
+    let style = match report.ready {
+        Readiness::Yes => Style::Good,
+        Readiness::Unknown => Style::Warning,
+        Readiness::No => Style::Bad,
+    };
     let calculated = format_time(report.calculated_ms, DATE_AND_TIME);
     let age = report.data_age_ms.div_ceil(1000);
     let question = if report.stretched { "can lose any one site" } else { "can be lost" };
-    let mut lines = vec![format!(
-        "{dc} {question}: {ready} (calculated {calculated}, data at most {age} s old)"
-    )];
+    let mut head = Document::from(format!("{dc} {question}: "))
+        + Document::painted(style, report.ready.as_str())
+        + format!(" (calculated {calculated}, data at most {age} s old)\n");
+
     let findings = &report.findings;
     let rows: Vec<_> = findings.iter().take(FINDINGS_MAX).map(finding_row).collect();
     if !rows.is_empty() {
-        lines.push(columns(&rows));
+        head = head + columns(&rows) + "\n";
     }
+
+    let mut lines = Vec::new();
     if findings.len() > FINDINGS_MAX {
         lines.push(format!("  and {} more (-format=json)", findings.len() - FINDINGS_MAX));
     }
     lines.extend(report.state.as_ref().map(|state| format!("Now: {dc} is {state}")));
     lines.push(format_practice(report));
     lines.push(format!("Not checked: {}", report.not_checked.join(", ")));
-    lines.join("\n")
+    head + lines.join("\n")
 }
 
 fn finding_row(finding: &Finding) -> Vec<String> {

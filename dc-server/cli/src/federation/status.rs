@@ -11,6 +11,7 @@ use serde_json::json;
 use super::{describe_left_behind, drain, left_behind};
 use crate::{
     CliCommand, FORMAT, Invocation,
+    document::Document,
     response::ReadResponse,
     table::{self, EMPTY_CELL, columns, known},
 };
@@ -56,13 +57,13 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
 
     let seen_by = format!("As seen by {} in {}", status.server, status.datacenter);
-    call.print(format!("{seen_by}:\n\n{}", datacenters(&status)))?;
+    call.show(Document::from(seen_by) + ":\n\n" + datacenters(&status))?;
     if call.args.is_set("servers") {
-        call.print(format!("\n{}", servers(&status)))?;
+        call.show(Document::from("\n") + servers(&status))?;
     }
-    call.print(format!("\n{}", matrix(&status)))?;
+    call.show(Document::from("\n") + matrix(&status))?;
     for sites in status.datacenters.iter().filter_map(sites) {
-        call.print(format!("\n{sites}"))?;
+        call.show(Document::from("\n") + sites)?;
     }
     if let Some(primary) = &status.primary {
         call.print(format!("\n{}", describe_primary(primary, &status.datacenter)))?;
@@ -91,12 +92,12 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         call.print(format!("\nRemoved from the federation: {}", removed.join(", ")))?;
     }
     if !status.refused.is_empty() {
-        call.print(format!("\nRefused:\n\n{}", refused_servers(&status.refused)))?;
+        call.show(Document::from("\nRefused:\n\n") + refused_servers(&status.refused))?;
     }
     Ok(())
 }
 
-fn datacenters(status: &FederationStatus) -> String {
+fn datacenters(status: &FederationStatus) -> Document {
     table::format(
         &status.datacenters,
         &[
@@ -115,7 +116,7 @@ fn datacenters(status: &FederationStatus) -> String {
 }
 
 /// Describes the voters of a datacenter by their sites; `None` if they have no sites.
-fn sites(dc: &DatacenterStatus) -> Option<String> {
+fn sites(dc: &DatacenterStatus) -> Option<Document> {
     let table = table::format(
         dc.sites.as_ref()?,
         &[
@@ -126,7 +127,7 @@ fn sites(dc: &DatacenterStatus) -> Option<String> {
         ],
     );
     let problem = dc.site_problem.as_ref().map(|problem| format!("\nWarning: {problem}"));
-    Some(format!("Sites of {}:\n\n{table}{}", dc.name, problem.unwrap_or_default()))
+    Some(Document::from(format!("Sites of {}:\n\n", dc.name)) + table + problem.unwrap_or_default())
 }
 
 fn servers_up(dc: &DatacenterStatus) -> String {
@@ -182,7 +183,7 @@ fn requests_in_flight(routes: &Routes) -> String {
     named_routes(routes).iter().map(|(_, route)| route.under_way).sum::<usize>().to_string()
 }
 
-fn servers(status: &FederationStatus) -> String {
+fn servers(status: &FederationStatus) -> Document {
     let datacenters = status.datacenters.iter();
     table::format(
         datacenters.flat_map(|dc| dc.servers.iter().map(move |server| (dc, server))),
@@ -203,7 +204,7 @@ fn servers(status: &FederationStatus) -> String {
     )
 }
 
-fn refused_servers(refused: &[RefusedServer]) -> String {
+fn refused_servers(refused: &[RefusedServer]) -> Document {
     table::format(
         refused,
         &[
@@ -216,7 +217,7 @@ fn refused_servers(refused: &[RefusedServer]) -> String {
 
 /// Formats the reachability matrix: one row per reporting datacenter, one column per known
 /// datacenter.
-fn matrix(status: &FederationStatus) -> String {
+fn matrix(status: &FederationStatus) -> Document {
     let names: Vec<&str> = status.datacenters.iter().map(|dc| &*dc.name).collect();
     let heading = std::iter::once("From \\ To").chain(names.iter().copied());
     let mut rows = vec![heading.map(str::to_owned).collect::<Vec<_>>()];
@@ -282,7 +283,9 @@ mod tests {
             Server   Address         Reason
             b9.dc2   10.0.1.9:8302   dc2 belongs to cluster A, but b9 is in cluster B
             b10.dc2  10.0.1.10:8302  so"#]]
-        .assert_eq(&refused_servers(&serde_json::from_value::<Vec<_>>(refused).unwrap()));
+        .assert_eq(
+            &refused_servers(&serde_json::from_value::<Vec<_>>(refused).unwrap()).to_string(),
+        );
     }
 
     #[test]

@@ -109,10 +109,12 @@ fn print_new_events(
         rows.push(if is_json { vec![json.to_string()] } else { event_row(event) });
         shown.insert(server, event.sequence);
     }
-    if !rows.is_empty() {
-        call.print(columns(&rows))?;
+    if rows.is_empty() {
+        return Ok(());
     }
-    Ok(())
+
+    // A line of JSON must not be wrapped.
+    if is_json { call.print(columns(&rows).to_string()) } else { call.show(columns(&rows)) }
 }
 
 fn event_row(event: &TimelineEvent) -> Vec<String> {

@@ -49,7 +49,7 @@ pub(super) async fn run(call: &mut Invocation<'_>, transfer: &mut Transfer) -> a
     let mut interrupt = Interrupt::listen()?;
     let mut first = TransferResult::default();
     unless_interrupted(transfer.pass(&mut first), &mut interrupt).await?;
-    call.print(report::summary(&first, &transfer.preflight.notes, transfer.mode))?;
+    call.show(report::summary(&first, &transfer.preflight.notes, transfer.mode))?;
     call.print("\nCopying changes until Ctrl-C.")?;
     call.io.out.flush()?;
 

@@ -87,7 +87,7 @@ pub(super) async fn run(
         Ok((watches, first))
     };
     let (watches, first) = unless_interrupted(start, &mut interrupt).await?;
-    call.print(report::summary(&first, &transfer.preflight.notes, transfer.mode))?;
+    call.show(report::summary(&first, &transfer.preflight.notes, transfer.mode))?;
     call.print("\nCopying changes. Ctrl-C copies the last ones and exits.")?;
     call.io.out.flush()?;
     follow(call, transfer, (watches, &first), &mut interrupt).await?;

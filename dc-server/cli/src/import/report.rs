@@ -11,6 +11,7 @@ use super::{
     transfer::{KindReport, TransferMode, TransferResult},
 };
 use crate::{
+    document::Document,
     response::capitalized,
     table::{self, Column},
 };
@@ -42,7 +43,7 @@ pub(super) fn problems(kind: RecordKind, report: &KindReport) -> Vec<String> {
 }
 
 /// Lists the changes of an import, and summarizes it.
-pub(super) fn summary(result: &TransferResult, notes: &[String], mode: TransferMode) -> String {
+pub(super) fn summary(result: &TransferResult, notes: &[String], mode: TransferMode) -> Document {
     let [written, deleted] = match mode {
         TransferMode::Write => ["Written", "Deleted"],
         TransferMode::DryRun => ["To write", "To delete"],
@@ -59,7 +60,7 @@ pub(super) fn summary(result: &TransferResult, notes: &[String], mode: TransferM
     if !text.is_empty() {
         text.push_str("\n\n");
     }
-    text + &table::format(&result.kinds, &columns) + &findings(result, notes)
+    Document::from(text) + table::format(&result.kinds, &columns) + findings(result, notes)
 }
 
 /// Concludes an import.
@@ -76,7 +77,7 @@ pub(super) fn verdict(result: &TransferResult) -> &'static str {
 }
 
 /// Shows both clusters side by side.
-pub(super) fn comparison(result: &TransferResult, notes: &[String]) -> String {
+pub(super) fn comparison(result: &TransferResult, notes: &[String]) -> Document {
     let checksum = |report: &KindReport, side: usize| {
         report.checksums.map(|both| both[side].to_string()).unwrap_or_default()
     };
@@ -88,8 +89,8 @@ pub(super) fn comparison(result: &TransferResult, notes: &[String]) -> String {
         ("Checksum of the copies", &|(_, it)| checksum(it, 1)),
     ];
     let text = table::format(&result.kinds, &columns)
-        + &section("Different; an import would:", &lines(result, changes))
-        + &findings(result, notes);
+        + section("Different; an import would:", &lines(result, changes))
+        + findings(result, notes);
     if result.is_complete() { text + "\n\nCauseway has all records of Consul." } else { text }
 }
 

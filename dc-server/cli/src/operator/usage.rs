@@ -85,5 +85,5 @@ fn table(mut rows: Vec<[String; 3]>, total: [String; 3], all: bool) -> String {
         let what = format!("{what}    ");
         if all { vec![dc, what, count] } else { vec![what, count] }
     };
-    columns(&rows.into_iter().map(row).collect::<Vec<_>>())
+    columns(&rows.into_iter().map(row).collect::<Vec<_>>()).to_string()
 }

@@ -241,3 +241,37 @@ fn all_datacenters_that_answer_permit_their_returns() {
             = 1"#]],
     );
 }
+
+/// Runs a command, and returns its exit code and its error.
+fn outcome(args: &[&str], answers: &[(u16, &str)]) -> (u8, String) {
+    let (addr, server) = super::agent(answers);
+    let output = super::run_cli(args, &[("CONSUL_HTTP_ADDR", &addr.to_string())], "");
+    server.join().unwrap();
+    (output.code, output.err)
+}
+
+#[test]
+fn a_misspelled_service_is_an_error() {
+    let absent = [(200, FINE), (404, ""), (404, ""), (404, "")];
+    let check = |args: &[&str], before: &[(u16, &str)]| {
+        let (code, error) = outcome(args, &[before, &absent[..]].concat());
+        assert_eq!(code, 1, "{args:?}");
+        assert!(error.starts_with("There is no service \"biling\""), "{error}");
+    };
+    check(&["failover", "explain", "-lose=dc1", "-service=biling"], &[]);
+    check(&["failover", "status", "-service=biling"], &[]);
+    check(&["failover", "return", "biling"], &[(200, "false")]);
+    check(&["failover", "return", "-all", "biling"], &[(200, r#"["dc1"]"#), (200, "false")]);
+}
+
+#[test]
+fn a_service_that_may_exist_is_no_error() {
+    let code = |report: (u16, &str), entries: &[(u16, &str)]| {
+        let answers = [&[(200, "false"), report][..], entries].concat();
+        outcome(&["failover", "return", "batch"], &answers).0
+    };
+    assert_eq!(code((200, LOST_SERVICE_AND_FAILED_PATH), &[]), 0, "it ran in a lost datacenter");
+    assert_eq!(code((200, r#"{"NoMirror":["dc2"]}"#), &[]), 0, "it may have run there");
+    assert_eq!(code((200, FINE), &[(200, "{}")]), 0, "it has a policy");
+    assert_eq!(code((403, "Permission denied"), &[]), 0, "the token may not read the report");
+}

@@ -482,3 +482,22 @@ fn findings_are_accepted() {
         = 0"#]],
     );
 }
+
+#[test]
+fn return_waits_until_all_lookups_have_moved_back() {
+    let begun = r#"{"Drain":{"Datacenter":"dc2","Version":7,"State":"returning","Share":5}}"#;
+    let returning = r#"[{"Datacenter":"dc2","Version":7,"State":"returning","Share":5}]"#;
+    let returned = r#"[{"Datacenter":"dc2","Version":8,"State":"returned"}]"#;
+    assert_exchange(
+        &["federation", "return", "-wait", "dc2"],
+        &[(200, begun), (200, returning), (200, returned)],
+        "",
+        expect![[r#"
+            > PUT /v1/federation/return/dc2
+            > GET /v1/federation/drain
+            > GET /v1/federation/drain
+            dc2: returning, the drain is at 5 %
+            dc2: returned, 0 % of its lookups are answered by other datacenters
+            = 0"#]],
+    );
+}

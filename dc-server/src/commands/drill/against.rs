@@ -18,9 +18,10 @@ use drills::{
     processes::progress::ProgressReporter,
     report::DrillReport,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{DrillContext, MINUTES_MAX, minutes};
+use crate::commands::progress::Countdown;
 
 /// An existing federation on which the clients of a drill may run.
 pub(super) struct ExternalFederation {
@@ -49,8 +50,8 @@ pub(super) async fn watch(
         "inject faults now and clear them again; press Ctrl-C to stop and print the report (stops after {minutes_max} minutes)"
     ));
     let about = "Effects of external faults on the clients of a federation";
-    let end = sleep(Duration::from_secs(60 * minutes_max));
-    monitor(context, &federation, ("against", about), interrupt, end).await
+    let duration = Duration::from_secs(60 * minutes_max);
+    monitor(context, &federation, ("against", about), interrupt, duration, sleep(duration)).await
 }
 
 /// Returns a client with the token and the certificates of the command, and the addresses of agents.
@@ -91,12 +92,13 @@ pub(super) async fn discover(
     Ok(ExternalFederation { http, agents, urls: urls.join(" "), targets })
 }
 
-/// Runs the client workload until `end` or Ctrl-C.
+/// Runs the client workload until `end` or Ctrl-C. The line of progress counts down from `expected`.
 pub(super) async fn monitor(
     context: &DrillContext<'_>,
     federation: &ExternalFederation,
     (name, about): (&str, &str),
     interrupt: &mut Interrupt,
+    expected: Duration,
     end: impl Future<Output = ()>,
 ) -> anyhow::Result<DrillReport> {
     let ExternalFederation { http, urls, targets, .. } = federation;
@@ -117,7 +119,8 @@ pub(super) async fn monitor(
             () = end => (),
         }
     };
-    let history = external::observe(http, targets, &context.progress, end).await;
+    let progress = Countdown { progress: &context.progress, end: Instant::now() + expected };
+    let history = external::observe(http, targets, &progress, end).await;
     tokio::select! {
         biased;
         () = interrupt.wait() => context.progress.step(

@@ -1,9 +1,12 @@
 //! `causeway drill compare`: shows what changed between two runs of the same drills.
 
-use std::{io::IsTerminal, path::Path, process::ExitCode};
+use std::{io, path::Path, process::ExitCode};
 
 use anyhow::bail;
-use cli::flags::{self, ArgumentCount, Flag};
+use cli::{
+    flags::{self, ArgumentCount, Flag},
+    terminal::Terminal,
+};
 use drills::report::{compare, files, text::Colours};
 
 const USAGE: &str = "\
@@ -43,10 +46,10 @@ pub(super) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     Ok(if comparison.passed { ExitCode::SUCCESS } else { ExitCode::from(REGRESSION) })
 }
 
-/// Returns whether to use colours: standard output is a terminal and `NO_COLOR` is not set.
+/// Returns whether standard output shows colours.
 pub(super) fn colours() -> Colours {
-    let disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    if std::io::stdout().is_terminal() && !disabled { Colours::Terminal } else { Colours::None }
+    let has_colours = Terminal::of(io::stdout()).is_some_and(|terminal| terminal.has_colours);
+    if has_colours { Colours::Terminal } else { Colours::None }
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use drills::{
     report::{DrillReport, LimitResult, Measurement},
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use primitives::duration;
 use tokio::time::sleep;
 use topology::drain::{DrainState, PracticeOutcome};
 
@@ -58,6 +59,9 @@ pub(super) async fn run(
     }
     practice.start(context).await?;
     context.progress.step(&format!("the practice has begun: lookups behave as if {dc} were lost"));
+    // The servers have accepted the duration.
+    let expected =
+        duration::parse(context.args.value("for").unwrap_or(DEFAULT_DURATION)).unwrap_or_default();
     let about = "Lookups behave as if a datacenter were lost";
     let end = async {
         let mut failures = 0;
@@ -71,7 +75,8 @@ pub(super) async fn run(
             sleep(POLL_INTERVAL).await;
         }
     };
-    let report = against::monitor(context, &federation, ("practice", about), interrupt, end).await;
+    let report =
+        against::monitor(context, &federation, ("practice", about), interrupt, expected, end).await;
     let ended = practice.end().await.with_context(|| {
         format!("the practice may still be running: end it with `causeway federation return {dc}`")
     });

@@ -8,6 +8,7 @@ use std::{
 use anyhow::{Context, bail};
 use cli::{
     CliCommand, Invocation,
+    document::Document,
     flags::ArgumentCount,
     snapshot::{consul, reader::SnapshotReader},
     table::{columns, row},
@@ -109,9 +110,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         let value = &meta[name];
         row([name, &value.as_str().map_or_else(|| value.to_string(), str::to_owned)])
     });
-    call.print(format!("{}\n\n{}", columns(&head), usage_table("Type", &types)))?;
+    call.show(columns(&head) + "\n\n" + usage_table("Type", &types))?;
     if key_groups.is_some() {
-        call.print(format!("\n{}", usage_table("Key Name", &keys)))?;
+        call.show(Document::from("\n") + usage_table("Key Name", &keys))?;
     }
     Ok(())
 }
@@ -169,7 +170,7 @@ fn json_stats(usages: &[(String, Usage)]) -> (Value, Value) {
     (stats.collect(), json!(total(usages)))
 }
 
-fn usage_table(title: &str, usages: &[(String, Usage)]) -> String {
+fn usage_table(title: &str, usages: &[(String, Usage)]) -> Document {
     let rule = row(["----"; 3]);
     let usage = |(name, Usage { count, size }): &(String, Usage)| {
         row([name, &count.to_string(), &byte_size(*size)])

@@ -118,7 +118,7 @@ fn words_are_completed_from_the_help_texts() {
         ("causeway k", "keygen keyring kv"),
         ("causeway kv ", "delete export get import put"),
         ("causeway operator raft li", "list-peers"),
-        ("causeway kv get -s", "-stale -separator"),
+        ("causeway kv get -s", "-separator -stale"),
         ("causeway kv get -recurse -b", "-base64"),
         ("causeway kv get ", ""),
         ("causeway kv unknown ", ""),

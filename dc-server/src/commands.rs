@@ -8,7 +8,9 @@ mod gateway;
 mod gossip_key;
 mod health_check;
 mod plan_runner;
+mod progress;
 mod snapshot;
+mod status;
 mod topology;
 mod validate;
 
@@ -27,6 +29,7 @@ pub static COMMANDS: &[&CliCommand] = &[
     &health_check::COMMAND,
     &snapshot::decode::COMMAND,
     &snapshot::inspect::COMMAND,
+    &status::COMMAND,
     &topology::COMMAND,
     &validate::COMMAND,
 ];

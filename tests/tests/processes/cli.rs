@@ -3,3 +3,4 @@
 mod diagnostics;
 mod escaping;
 mod lock;
+mod status;

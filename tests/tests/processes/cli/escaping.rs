@@ -13,7 +13,7 @@ use tokio::process::Command;
 const HOSTILE: &str = "a\u{1b}[2J\u{9b}2J\u{7}\rb\nforged";
 
 /// Command lines that write this text, which replaces `@`, or print it.
-const COMMANDS: [&str; 27] = [
+const COMMANDS: [&str; 28] = [
     "kv put @ value",
     "kv get -recurse",
     "kv get -keys",
@@ -40,6 +40,7 @@ const COMMANDS: [&str; 27] = [
     "failover status",
     "federation ready",
     "federation timeline",
+    "status",
     "kv delete @",
 ];
 

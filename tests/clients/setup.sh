@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Follows docs/start/three-datacenters.md as it is written: saves its files and runs its commands. Then it replaces a server, and loses and
-# rebuilds a datacenter. The machines are network namespaces that are connected to nothing else; ssh, scp and systemctl
-# are replaced. Runs as root, needs Debian's prometheus, and takes two minutes.
+# Follows docs/start/three-datacenters.md as it is written: saves its files and runs its commands. Then it replaces a server, loses and
+# rebuilds a datacenter, and replaces the CA with the commands of docs/operate/certificates.md. The machines are network namespaces that are
+# connected to nothing else; ssh, scp and systemctl are replaced. Runs as root, needs Debian's prometheus, and takes about four minutes.
 #
 #   tests/clients/setup.sh [BINARY]       default: target/debug/causeway
 set -euo pipefail
@@ -13,7 +13,7 @@ fi
 
 binary=$(realpath "${2:-target/debug/causeway}")
 repository=$PWD
-programs="curl ip jq nsenter prometheus runuser setpriv setsid"
+programs="curl dig ip jq nsenter prometheus runuser setpriv setsid"
 # shellcheck source=tests/clients/common.sh
 source tests/clients/common.sh
 
@@ -46,14 +46,15 @@ program scp <<'SCRIPT'
 target=${!#}
 [ "${target#*:}" = /etc/causeway.d/ ] && cp "${@:1:$#-1}" "$MACHINES/$(sed 's/.*@//; s/:.*//' <<<"$target")/etc/"
 SCRIPT
-# Starts and reloads the agent like causeway.service.
+# Starts, stops and reloads the agent like causeway.service.
 program systemctl <<'SCRIPT'
 case $* in
-  "enable --now causeway")
+  "enable --now causeway" | "start causeway")
     setsid setpriv --reuid=causeway --regid=causeway --clear-groups \
       causeway agent -config-dir=/etc/causeway.d >>"$machine.log" 2>&1 </dev/null &
     echo $! >"$machine/agent"
     ;;
+  "stop causeway") kill "$(<"$machine/agent")" && timeout 30 tail --pid="$(<"$machine/agent")" --sleep-interval=0.1 -f /dev/null ;;
   "reload causeway") kill -HUP "$(<"$machine/agent")" && causeway validate -quiet /etc/causeway.d ;;
   *) exit 1 ;;
 esac
@@ -93,36 +94,75 @@ have_leaders() { # ADDRESS...
   local address
   for address; do curl -fsSk "https://$address:8501/v1/status/leader" | grep -q : || return 1; done
 }
+resolves_to() { # ADDRESS
+  [ "$(ssh -n root@10.3.0.1 dig @127.0.0.1 -p 8600 +short web.service.consul)" = "$1" ]
+}
+# During a return, DNS answers vary, while HTTP answers have an instance of each datacenter.
+only_dc1_answers() {
+  local agent
+  for agent in 10.1.0.1 10.3.0.1; do
+    [ "$(curl -fsSk "https://$agent:8501/v1/health/service/web?passing" | jq -r '.[].Node.Address')" = 10.1.1.1 ] || return 1
+  done
+  resolves_to 10.1.1.1
+}
+has_nodes() { # COUNT DATACENTER
+  [ "$(causeway catalog nodes -datacenter="$2" 2>/dev/null | grep -c "^$2-")" = "$1" ]
+}
 
 # Each file and each block of commands becomes a script.
-awk -v work="$work" '
-  /^```$/ { if (out) { if (file) print "END_OF_FILE" >out; close(out) } out = file = ""; next }
-  /^```(sh|hcl)$/ { out = sprintf("%s/block-%02d", work, ++count); file = $0 == "```hcl"; first = 1; next }
-  out && file && first { print "cat >" $2 " <<\"END_OF_FILE\"" >out }
-  out { print >out; first = 0 }
-' docs/start/three-datacenters.md
+extract() { # PAGE PREFIX
+  awk -v prefix="$work/$2" '
+    /^```$/ { if (out) { if (file) print "END_OF_FILE" >out; close(out) } out = file = ""; next }
+    /^```(sh|hcl)$/ { out = sprintf("%s-%02d", prefix, ++count); file = $0 == "```hcl"; first = 1; next }
+    out && file && first { print "cat >" $2 " <<\"END_OF_FILE\"" >out }
+    out { print >out; first = 0 }
+  ' "$1"
+}
+extract docs/start/three-datacenters.md block
+extract docs/operate/certificates.md certificates
+
+run_block() { # FILE
+  # shellcheck disable=SC1090 # The commands of the page.
+  source "$1" >>"$work/commands.log" 2>&1
+}
+repeat_for_selected() { # FILE
+  sed 's/<machines/<selected/' "$1" >"$work/loop"
+  run_block "$work/loop"
+}
+create_machines() { # LIST
+  local node address
+  while read -r _ _ node address; do create_machine "$node" "$address"; done <"$1"
+}
 
 mkdir "$work/home"
 cd "$work/home"
 for block in "$work"/block-*; do
-  # shellcheck disable=SC1090 # The commands of the page.
-  source "$block" >>"$work/commands.log" 2>&1
-  if [ ! -e "$work/10.1.0.1" ] && [ -e machines ]; then
-    while read -r _ _ node address; do create_machine "$node" "$address"; done <machines
-  fi
-  if grep -q 'enable --now' "$block"; then
-    await "each datacenter has a leader" have_leaders 10.1.0.1 10.2.0.1 10.3.0.1
-  fi
-  # The page tells the reader to wait for the health checks.
-  if grep -q 'config write' "$block"; then
-    await "web survives the loss of dc1" shows "web +dc3 .*dc2[^,]* elsewhere" causeway failover explain -lose=dc1
-  fi
+  run_block "$block"
+
+  # Waits where a reader would, and checks what the page promises.
+  case $(<"$block") in
+    *"cat >machines"*) create_machines machines ;;
+    *"enable --now"*) await "each datacenter has a leader" have_leaders 10.1.0.1 10.2.0.1 10.3.0.1 ;;
+    *"config write"*)
+      await "web survives the loss of dc1" causeway failover explain -lose=dc1 -service=web
+      await_max=120 await "dc1 answers the callers in dc3" only_dc1_answers
+      ;;
+    *"tee -a machines"*)
+      create_machines selected
+      mapfile -t loops < <(grep -l 'done <machines' "$work"/block-*)
+      for loop in "${loops[@]}"; do repeat_for_selected "$loop"; done
+      await_max=60 await "the new machine has registered itself" has_nodes 4 dc3
+      ;;
+    *"systemctl stop"*)
+      await "the shell works without dc1" shows "^dc1 +lost" causeway federation status
+      await "dc2 answers the callers in dc3" resolves_to 10.2.1.1
+      ;;
+    *"systemctl start"*) await_max=120 await "the lookups move back to dc1" only_dc1_answers ;;
+  esac
 done
+run_block ./connect.sh
 echo "followed the page"
 
-has_nodes() { # COUNT DATACENTER
-  [ "$(causeway catalog nodes -datacenter="$2" 2>/dev/null | grep -c "^$2-")" = "$1" ]
-}
 instances() { # DATACENTER
   curl -fsS --cacert consul-agent-ca.pem "$CONSUL_HTTP_ADDR/v1/health/service/web?passing&dc=$1" | jq length
 }
@@ -136,7 +176,7 @@ chmod -R go+rX prometheus "$work/home"
 prometheus --config.file=prometheus/prometheus.yml --storage.tsdb.path="$work/metrics" >"$work/prometheus.log" 2>&1 &
 pids+=($!)
 up() { curl -fsSG http://127.0.0.1:9090/api/v1/query --data-urlencode "query=sum(up)" | jq -r '.data.result[0].value[1]'; }
-await "Prometheus reads the metrics of all agents" shows "^11$" up
+await "Prometheus reads the metrics of all agents" shows "^12$" up
 echo "all agents are monitored"
 
 # Other pages refer to the commands that install machines.
@@ -150,9 +190,7 @@ lose() { # ADDRESS...
 }
 install_again() { # PATTERN, of lines in machines
   grep "$1" machines >selected
-  sed 's/<machines/<selected/' "$(grep -l 'enable --now' "$work"/block-*)" >install
-  # shellcheck disable=SC1091 # Created here.
-  source ./install >>"$work/commands.log" 2>&1
+  repeat_for_selected "$(grep -l 'enable --now' "$work"/block-*)"
 }
 peers() { causeway operator raft list-peers 2>/dev/null; }
 is_replaced() { # ID
@@ -180,5 +218,15 @@ for name in dc2 dc1; do
   await "the keys of $name are restored" shows "^$name$" causeway kv get -datacenter=$name color
   await "the nodes of $name are registered" has_nodes 4 $name
   await "web is healthy in $name" shows 1 instances $name
+  await "$name has the failover policy" causeway config read -datacenter=$name -kind=service-resolver -name=web
   echo "rebuilt $name"
 done
+
+certificate_block() { run_block "$(grep -l "$1" "$work"/certificates-*)"; }
+certificate_block 'trust both-cas.pem'
+certificate_block 'tls cert create'
+certificate_block 'trust consul-agent-ca.pem'
+if grep FAILED "$work/commands.log"; then exit 1; fi
+await "all paths work with the new CA" causeway federation diagnose
+for name in dc1 dc2; do await "web is healthy in $name" shows 1 instances $name; done
+echo "replaced the CA"

@@ -41,7 +41,7 @@
 # make benchmarks        build the release, and beside it the programs that benchmarks need
 # make bench             run the comparisons in ONLY, and write their tables to docs/reference/measurements.md; ONLY=list lists them
 # make bench-NAME        the same as ONLY=NAME
-# make drills            run every drill five times on three plans for docs/reference/drill-results.md; an hour, can be resumed
+# make drills            run every drill five times on three plans for reports/all/results.md; an hour, can be resumed
 # make arm64-drill       run the drill lose-datacenter with the program for arm64 under qemu; PLAN selects a plan
 # make screenshots       take the screenshots of the web UI in docs/images; needs Chromium
 

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
-"""Runs every drill several times on several plans and writes the results to docs/reference/drill-results.md.
+"""Runs every drill several times on several plans and writes tables of the results to results.md, beside the reports.
 
     tests/bench/drills.py BINARY [--runs N] [--at-once N] [--plan NAME]... [--drill NAME]... [--reports DIR]
 
 Skips runs whose report is already in DIR, so an interrupted run can be resumed, and --runs 0 only writes the tables. Drills that
-run at the same time share the machine, which makes recovery slower. Sections of plans without reports are not changed.
+run at the same time share the machine, which makes recovery slower.
 """
 
 import argparse
@@ -17,7 +17,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-TABLE = ROOT / "docs/reference/drill-results.md"
 PLANS = ["two-dc", "three-dc", "five-dc-gateways", "mesh", "mesh-envoy", "global", "callers", "callers-envoy"]
 # The flags for the plans with proxies. tests/tools/get_envoy.sh fetches Envoy.
 MESHES = {"mesh": ["-plan=mesh"], "mesh-envoy": ["-plan=mesh", "-proxy=envoy"]}
@@ -49,13 +48,8 @@ MESH_FAILED = ["proxy"]
 
 HEAD = """# Drill results
 
-All built-in drills on three plans, {runs}, and three on the [service mesh](#mesh). Measured with
-
-    make drills
-
-which takes an hour and resumes after an interruption. It runs three drills at a time, one per plan, on two
-processors; a federation that runs alone recovers faster. Each cell has the median and the worst run. Times are
-in seconds:
+Written by `make drills`. Each cell has the median and the worst run. Drills that run at the same time share the processors,
+so a federation that runs alone recovers faster. Times are in seconds:
 
 | column | time |
 | --- | --- |
@@ -63,12 +57,14 @@ in seconds:
 | services | until every service resolves again from every reachable agent and the instance responds; for drills that do not wait for this, the longest time that a client reached no instance |
 | writes | until the datacenter acknowledges writes again |
 | locks | until clients hold all locks of the datacenter again |
+| proxies | the longest time between two responses that a client got through its sidecar; clients send a request every 0.25 s |
+| renewed | until all sidecars present a certificate of the new root |
 | recovered | from clearing the fault until every node sees all members, every datacenter responds to all others and every service resolves |
 
 The other columns count failed requests, of about 250 per second, at agents that were not a target of the fault:
-writes, reads from the leader, stale reads, service lookups over HTTP and DNS, and calls to a resolved instance.
+writes, reads from the leader, stale reads, service lookups over HTTP and DNS, calls to a resolved instance, and requests through sidecars.
 All of them were sent to the affected datacenter or to its services; other failures exceed a limit.
-[drills](../failover/drills.md#drills) describes each drill.
+`causeway drill -help` describes each drill.
 """
 
 
@@ -99,8 +95,10 @@ def main():
     with ThreadPoolExecutor(args.at_once) as pool:
         for done, (run, result) in enumerate(pool.map(lambda run: run_drill(args, *run), runs), 1):
             print(f"{done} of {len(runs)}: {run}: {result}", flush=True)
-    TABLE.write_text(table(args.reports, drills))
-    print(f"results written to {TABLE.relative_to(ROOT)}")
+    page = args.reports / "results.md"
+    page.parent.mkdir(parents=True, exist_ok=True)
+    page.write_text(table(args.reports, drills))
+    print(f"results written to {page}")
 
 
 def report(reports, plan, drill, nth):
@@ -122,10 +120,8 @@ def run_drill(args, plan, drill, nth):
 
 
 def table(reports, drills):
-    """Returns the page with the tables of all plans that have reports replaced."""
-    head, *sections = TABLE.read_text().split("\n## ")
-    sections = dict(section.split("\n", 1) for section in sections)
-    counts = set()
+    """Returns a page with a table for each plan that has reports."""
+    page = HEAD
     for plan in PLANS:
         kinds = (MESH_TIMES, MESH_FAILED) if plan in MESHES else (TIMES, FAILED)
         rows = []
@@ -133,17 +129,11 @@ def table(reports, drills):
             results = [json.loads(path.read_text()) for path in reports.glob(f"{plan}/*/{drill}/report.json")]
             if results:
                 rows.append(row(drill, results, *kinds))
-            if results and plan not in (*MESHES, "global"):
-                counts.add(len(results))
         if rows:
             columns = ["drill", *(name for name, _ in kinds[0]), *kinds[1], "passed"]
             lines = [columns, ["---"] + ["---:"] * (len(columns) - 1), *rows]
-            introduction = sections.get(plan, "\n").split("| drill |")[0]
-            sections[plan] = introduction + "".join(f"| {' | '.join(line)} |\n" for line in lines)
-    if counts:
-        runs = " to ".join(f"{count}" for count in sorted({min(counts), max(counts)}))
-        head = HEAD.format(runs=f"{runs} times each")
-    return head + "".join(f"\n## {name}\n{text}" for name, text in sections.items())
+            page += f"\n## {plan}\n\n" + "".join(f"| {' | '.join(line)} |\n" for line in lines)
+    return page
 
 
 def row(drill, reports, time_columns, failed_kinds):

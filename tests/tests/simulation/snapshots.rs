@@ -6,8 +6,8 @@ use std::{
 };
 
 use api::rpc::{
-    Answer, KvOp, KvVerb, Operation, TxnOp,
-    snapshot::{SnapshotPart, SnapshotRequest},
+    Answer, KvOp, KvVerb, Operation, RecordWrite, TxnOp,
+    snapshot::{GlobalChanges, GlobalOutcome, SnapshotPart, SnapshotRequest},
 };
 use bytes::{Bytes, BytesMut};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
@@ -147,5 +147,39 @@ fn all_servers_restore_the_same_state_if_some_fail_meanwhile() {
         assert!(
             states.iter().all(|state| state.kv() == states[0].kv() && state.staged().is_none())
         );
+    }
+}
+
+#[test]
+fn rebuilt_primary_does_not_list_records_as_deleted_before_it_has_them_back() {
+    for seed in seeds::of(0..2) {
+        let idle = |_, _, _, _| Box::pin(std::future::pending()) as _;
+        let (credentials, policy) = (super::credentials(), Default::default());
+        let mut cluster = SimulatedCluster::federated(credentials, 2, policy, seed, Arc::new(idle));
+        (0..2).for_each(|server| cluster.start(server));
+        cluster.run(Duration::from_secs(15));
+
+        let entry = r#"{"Kind": "service-defaults", "Name": "web"}"#.to_owned().into();
+        cluster.request(0, Operation::Write(RecordWrite::ConfigSet { entry, cas: None })).unwrap();
+        cluster.run_until(STEP_MAX, "dc2 has the entry", |cluster| {
+            !cluster.state(1).unwrap().config_entries().is_empty()
+        });
+        let snapshot = save(|operation| cluster.request(0, operation).unwrap());
+
+        cluster.rebuild(0);
+        // The replication then retries at its longest interval.
+        cluster.run(Duration::from_secs(30));
+        cluster.start(0);
+        cluster.run(Duration::from_secs(3));
+
+        let id = Uuid::from_u128(1);
+        let upload = SnapshotRequest::Upload { id, part: 0, data: snapshot.into() };
+        cluster.request(0, Operation::Snapshot(upload)).unwrap();
+        let restore = SnapshotRequest::Restore { id, parts: 1, global: false };
+        let answer = cluster.request(0, Operation::Snapshot(restore)).unwrap();
+
+        let changes: GlobalChanges = serde_json::from_slice(&answer.body).unwrap();
+        assert_eq!(changes.outcome, GlobalOutcome::Kept, "seed {seed}");
+        assert!(changes.deleted.is_empty(), "seed {seed}: {changes:?}");
     }
 }

@@ -122,8 +122,8 @@ fn describe_changes(changes: &GlobalChanges, tense: &str) -> String {
         GlobalOutcome::Kept if changes.incomplete => format!(
             "The snapshot is from an earlier cluster. Its configuration entries and global ACL records {tense}\n\
              skipped: datacenters that cannot be reached now may have newer records, which arrive when they\n\
-             are connected. Until then, this datacenter differs from the snapshot in:{}\n{advice}",
-            if list.is_empty() { " nothing" } else { &list }
+             are connected. The changes since the snapshot that are known so far:{}\n{advice}",
+            if list.is_empty() { " none" } else { &list }
         ),
         GlobalOutcome::Kept => format!(
             "The snapshot is from an earlier cluster, and other datacenters have newer configuration entries and\n\

@@ -271,7 +271,7 @@ def annotations() -> str:
         )
     wait_for("the finding", lambda: "fixed-cannot-be-drained-in-dc2" in shell("causeway federation ready dc2", 2))
     dry_run = "causeway federation drain -dry-run -expires=1h -services=fixed dc2"
-    wait_for("the refusal", lambda: "cannot-be-drained" in shell(dry_run, 2))
+    wait_for("the refusal", lambda: "cannot move their local callers" in shell(dry_run, 2))
     follow("If pod addresses are not routable")
     DC1.fail_pods()
     wait_for("the node port", lambda: DC2.address in DC1.imported())
@@ -325,7 +325,7 @@ def teams() -> str:
     wait_for("the trusted pods", lambda: fetch(DC1.url("solo")) == "dc2")
     wait_for("the end of the finding", lambda: not any("cannot-be-drained" in name for name in DC1.instances()))
     wait_for(
-        "the end of the marker's tag", lambda: "cannot-be-drained" not in shell("causeway failover status || true")
+        "a status without the marker", lambda: "cannot-be-drained" not in shell("causeway failover status || true")
     )
     # The new leader needs the last valid annotations to move the traffic back.
     DC1.kubectl("annotate service solo causeway/wan=nodeport")

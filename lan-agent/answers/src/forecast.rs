@@ -152,6 +152,9 @@ pub struct Answers {
     /// Whether these callers reach a passing instance without a lookup. Only if their datacenter is in `lose`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub local_callers: bool,
+    /// The same, if the program that registers the instance cannot move these callers.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub fixed_callers: bool,
     /// The shares of the last hour. Only with `service` and without `lose`, for a service with a policy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub history: Option<ShareHistory>,

@@ -154,7 +154,8 @@ fn all_servers_restore_the_same_state_if_some_fail_meanwhile() {
 fn rebuilt_primary_does_not_list_records_as_deleted_before_it_has_them_back() {
     for seed in seeds::of(0..2) {
         let idle = |_, _, _, _| Box::pin(std::future::pending()) as _;
-        let (credentials, policy) = (super::credentials(), Default::default());
+        let credentials = super::credentials();
+        let policy = Default::default();
         let mut cluster = SimulatedCluster::federated(credentials, 2, policy, seed, Arc::new(idle));
         (0..2).for_each(|server| cluster.start(server));
         cluster.run(Duration::from_secs(15));

@@ -5,16 +5,13 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 use decisions::{
     answer::{Answer, Answers, Entry, Response},
     evidence::ANSWER_INTERVAL,
-    names,
     view::ServiceView,
 };
 use futures::future::join_all;
-use serde::de::IgnoredAny;
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
 };
-use tracing::warn;
 
 use crate::{
     causeway::Reply,
@@ -26,9 +23,6 @@ const QUERY_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// The duration of a blocking query whose answer has only the local pods, and so needs no fresh evidence.
 const IDLE_WAIT: Duration = Duration::from_secs(30);
-
-/// The servers remember a lookup for an hour.
-const TAG_LOOKUP_INTERVAL: Duration = Duration::from_secs(600);
 
 /// How often the standby instances are looked up. A blocking query would double the connections.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(60);
@@ -47,9 +41,7 @@ pub(crate) async fn run(
         let view = Arc::clone(&exported.borrow_and_update());
         let names = view.names();
         answers.send_modify(|answers| answers.retain(|name, _| names.contains(name)));
-        let lookups = names.iter().map(|name| async {
-            tokio::join!(follow(context, &view, name, &answers), block_drains(context, &view, name))
-        });
+        let lookups = names.iter().map(|name| follow(context, &view, name, &answers));
         tokio::select! {
             _ = join_all(lookups), if !names.is_empty() => {}
             changed = exported.changed() => if changed.is_err() { return },
@@ -148,28 +140,4 @@ async fn resolve(
     let hosts = response.host_names().into_iter();
     let resolved = join_all(hosts.map(|host| context.resolver.resolve(host))).await;
     (response, resolved.into_iter().flatten().collect())
-}
-
-/// Tells the servers that callers here depend on the local instances, by looking up a tag that only these
-/// have. The servers then also refuse a drain of just this service, which does not include its marker.
-async fn block_drains(context: &Context, view: &ServiceView, name: &str) {
-    if !view.is_undrainable() {
-        return;
-    }
-    let path = format!(
-        "/v1/health/service/{name}?tag={}",
-        names::undrainable_tag(&context.rules.datacenter)
-    );
-    let mut backoff = Backoff::default();
-    loop {
-        let result = context.causeway.get::<IgnoredAny>(&path).await;
-        backoff.record(&result);
-        match result {
-            Ok(_) => sleep(TAG_LOOKUP_INTERVAL).await,
-            Err(error) => {
-                warn!(service = %view.key, %error, "cannot report that the Service is undrainable");
-                backoff.wait().await;
-            }
-        }
-    }
 }

@@ -20,7 +20,8 @@ use crate::{
 pub const PORT_META: &str = "kubernetes-port";
 
 /// The key in `Meta` that keeps the servers from calling a drain complete while local callers still reach
-/// the pods. The controller has to remove it, so a controller that has failed confirms nothing.
+/// the pods. The controller has to remove it, so a controller that has failed confirms nothing. With the
+/// value `fixed`, the servers refuse the drain, also a drain of only this service, which leaves out its marker.
 pub const LOCAL_CALLERS_META: &str = "causeway-local-callers";
 
 /// A transaction has up to 128 operations, and an instance needs two.
@@ -100,24 +101,25 @@ pub fn catalog(records: Vec<Record>, checks: Vec<Check>) -> Catalog {
 /// Returns what the catalog should contain instead of `registered`, or `None` if the pods are not known.
 pub fn decide(view: &ServiceView, datacenter: &str, registered: &Instances) -> Option<Export> {
     let mut export = Export::default();
-    let tags = Vec::from_iter(view.is_undrainable().then(|| names::undrainable_tag(datacenter)));
+    let mut markers =
+        Vec::from_iter(view.is_undrainable().then(|| names::undrainable_marker(datacenter)));
     let Some((service, settings)) = view.active() else {
         if let Mode::Frozen(_) = view.mode {
             export.instances = still_ready(view, registered);
         }
         if let Some(service) = &view.service {
             // The name in its annotation may be invalid, or belong to another Service.
-            export.add_markers(&view.key, &settings::default_name(service), tags);
+            export.add_markers(&view.key, &settings::default_name(service), markers);
         }
         return Some(export);
     };
     view.pod_slices.as_ref()?;
-    let mut markers = tags.clone();
+    let callers = if view.is_undrainable() { "fixed" } else { "true" };
     let mut lacks_wan_address = false;
     for (name, port) in settings.ports(service) {
         let mut meta = Labels::from([(PORT_META.into(), port.name.clone())]);
         if view.routes_to_pods(&port.name) {
-            meta.insert(LOCAL_CALLERS_META.into(), "true".into());
+            meta.insert(LOCAL_CALLERS_META.into(), callers.into());
         }
 
         for (address, pod) in view.pods(&port.name) {
@@ -132,7 +134,7 @@ pub fn decide(view: &ServiceView, datacenter: &str, registered: &Instances) -> O
                 service: name.clone(),
                 address: address.ip().to_string(),
                 port: address.port(),
-                tags: tags.clone(),
+                tags: Vec::new(),
                 meta: meta.clone(),
                 tagged_addresses: TaggedAddresses { wan },
             };
@@ -163,7 +165,7 @@ pub fn after_refusal(key: &ObjectKey, datacenter: &str) -> Instances {
 
 /// Tells whether the Service `key` is registered as one that cannot be drained.
 pub fn has_marker(registered: &Instances, key: &ObjectKey, datacenter: &str) -> bool {
-    registered.contains_key(&format!("{key}/{}", names::undrainable_tag(datacenter)))
+    registered.contains_key(&format!("{key}/{}", names::undrainable_marker(datacenter)))
 }
 
 /// Returns the registered pods that are still ready. Without valid annotations, no pod can be added, but

@@ -52,8 +52,8 @@ pub fn catalog_node(datacenter: &str) -> String {
     format!("kubernetes-{datacenter}")
 }
 
-/// Returns the tag of instances whose local callers a drain cannot move.
-pub fn undrainable_tag(datacenter: &str) -> String {
+/// Returns the end of the marker's name for a Service whose local callers a drain cannot move.
+pub fn undrainable_marker(datacenter: &str) -> String {
     format!("cannot-be-drained-in-{datacenter}")
 }
 

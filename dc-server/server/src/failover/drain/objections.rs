@@ -23,6 +23,9 @@ use crate::failover::{
 /// capacity. At 50 %, the capacity that moves to a datacenter equals that datacenter's own.
 const DRAINED_USE_MIN: u8 = 50;
 
+const FIXED_CALLERS: &str =
+    "the program that registers its instances cannot move their local callers";
+
 /// Returns the findings that forbid a drain of `services`, or of all services if that list is
 /// empty. Lookups that would stay despite the drain are objections, too. Accepted findings never
 /// forbid a drain. Neither do findings about certificates or dependencies, because everything in a
@@ -72,7 +75,9 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
         let is_exempt = is_internal_service(service)
             || !is_drained(service)
             || is_accepted(&facts.accepted, rule, service).is_some();
-        if let Some(reason) = reason_to_stay(facts.dc, caller).filter(|_| !is_known && !is_exempt) {
+        let fixed = caller.answers.fixed_callers.then(|| FIXED_CALLERS.to_owned());
+        let reason = reason_to_stay(facts.dc, caller).map(|reason| reason.to_string()).or(fixed);
+        if let Some(reason) = reason.filter(|_| !is_known && !is_exempt) {
             let text = format!("{} would stay: {reason}", describe_lookups(caller));
             objections.push(Finding::new(Readiness::No, rule, service, &text));
         }

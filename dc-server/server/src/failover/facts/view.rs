@@ -315,11 +315,12 @@ impl FederationView {
     }
 
     /// Returns whether the callers reach a passing instance of a service in their own datacenter without a lookup.
-    /// Unconfirmed instances count, too, because a program that has failed moves no callers.
-    pub fn has_local_callers(&self, service: &Text) -> Result<bool, RpcError> {
+    /// Unconfirmed instances count, too, because a program that has failed moves no callers. `kind` is the value of the
+    /// metadata: `true`, or `fixed` for callers that the program cannot move.
+    pub fn has_local_callers(&self, service: &Text, kind: &str) -> Result<bool, RpcError> {
         let Some(state) = self.state(self.home()) else { return Ok(false) };
         let mut lookup = FailoverTarget::local(service.clone()).count_lookup(None);
-        lookup.selection.service_meta = [(LOCAL_CALLERS_META_KEY.into(), "true".into())].into();
+        lookup.selection.service_meta = [(LOCAL_CALLERS_META_KEY.into(), kind.into())].into();
         Ok(query::count(state, self.home(), &lookup, Trust::LastResort)?.healthy > 0)
     }
 

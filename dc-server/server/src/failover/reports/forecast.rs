@@ -78,7 +78,12 @@ pub fn forecast(
     let is_home_lost = lost.contains(view.home());
     for name in &names {
         let mut forecast = views.whole_service(name)?;
-        forecast.answers.local_callers = is_home_lost && view.has_local_callers(name)?;
+        if is_home_lost {
+            let answers = &mut forecast.answers;
+            answers.fixed_callers = view.has_local_callers(name, "fixed")?;
+            answers.local_callers =
+                answers.fixed_callers || view.has_local_callers(name, "true")?;
+        }
         if forecast.has_instances() {
             services.insert(name.to_lowercase(), forecast);
         }
@@ -322,6 +327,7 @@ impl Views<'_> {
             proxies: true,
             queried: false,
             local_callers: false,
+            fixed_callers: false,
             history: None,
         })
     }
@@ -381,6 +387,7 @@ impl Views<'_> {
             proxies: subject.is_connect(),
             queried: decision.query.is_some(),
             local_callers: false,
+            fixed_callers: false,
             history: None,
         };
 

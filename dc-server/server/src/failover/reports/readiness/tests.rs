@@ -272,6 +272,15 @@ fn an_expired_lease_in_the_drained_datacenter_forbids_its_drain() {
 }
 
 #[test]
+fn only_local_callers_that_cannot_be_moved_forbid_a_drain() {
+    for (value, expected) in [("true", vec![]), ("fixed", vec![ReadinessRule::Nowhere])] {
+        let mut federation = Federation::new([2, 2]);
+        federation.federation.set_local_callers(2, ("web", "a"), value);
+        assert_eq!(federation.objections(), expected);
+    }
+}
+
+#[test]
 fn a_witness_beside_another_datacenter_hides_no_expired_lease() {
     let sites = ["zone-a", "zone-b", "dc1"].map(|site| site.parse().unwrap()).into();
     let stretched = vec![StretchedDatacenter { name: dc(2), sites, layout: None, is_local: false }];

@@ -1,7 +1,8 @@
 //! Decides on the stored ceilings of a service's targets. Pure functions, called by the leader
 //! ([`crate::failover::task`]). A target is the instances of a service in one datacenter, and its ceiling is
 //! the percentage of its lookups that it accepts. A target is complete when it meets `min_healthy` and
-//! `return_healthy` again ([`TargetStatus::is_complete`]). Points in time count from the start of the server.
+//! `return_healthy` again, unless the comparison waives the percentages ([`TargetStatus::is_complete`]).
+//! Points in time count from the start of the server.
 //!
 //! ```text
 //!                           operator, if the        complete for the           steps of 10 %

@@ -68,13 +68,21 @@ struct Sources {
     policy_results: mpsc::Receiver<PolicyWarnings>,
     sweep: Interval,
     renewal: Renewal,
-    /// When the Services, the slices and the nodes in the cache were last known to be up to date.
-    current_at: [Duration; 3],
+    /// Of the Services, the slices and the nodes.
+    contacts: [Contact; 3],
+}
+
+#[derive(Clone, Copy)]
+struct Contact {
+    /// When the objects in the cache were last known to be up to date.
+    current_at: Duration,
+    /// When their watch has last sent anything. The other replica would not catch up faster than this one.
+    heard_at: Duration,
 }
 
 impl Sources {
-    fn viewed_at(&self) -> Duration {
-        self.current_at.into_iter().fold(Duration::MAX, Duration::min)
+    fn oldest(&self, time: fn(Contact) -> Duration) -> Duration {
+        self.contacts.into_iter().map(time).fold(Duration::MAX, Duration::min)
     }
 }
 
@@ -96,7 +104,7 @@ impl Supervisor {
         let Ok(mut sources) = timeout(START_TIMEOUT, self.start()).await else { return };
         self.context.metrics.leader.store(1, Relaxed);
         let is_blind = |this: &Self, sources: &Sources| {
-            this.context.now() >= sources.viewed_at() + STEP_DOWN_AGE
+            this.context.now() >= sources.oldest(|contact| contact.heard_at) + STEP_DOWN_AGE
         };
         self.run_until(&mut sources, is_blind).await;
     }
@@ -127,6 +135,7 @@ impl Supervisor {
         self.refresh(self.cluster.served_keys());
         self.refresh(self.cluster.keys());
 
+        let now = self.context.now();
         let (snapshot_sender, snapshots) = mpsc::channel(1);
         let (policy_sender, policy_results) = mpsc::channel(1);
         self.tasks.spawn(catalog::run(Arc::clone(&self.context), snapshot_sender));
@@ -137,18 +146,18 @@ impl Supervisor {
             policy_results,
             sweep: interval(SWEEP_INTERVAL),
             renewal: Renewal::new(Arc::clone(&self.context)),
-            current_at: [self.context.now(); 3],
+            contacts: [Contact { current_at: now, heard_at: now }; 3],
         }
     }
 
     async fn run_until(&mut self, sources: &mut Sources, is_done: fn(&Self, &Sources) -> bool) {
         while !is_done(self, sources) {
             let Watches { services, slices, nodes } = &mut sources.watches;
-            let [services_at, slices_at, nodes_at] = &mut sources.current_at;
+            let [services_contact, slices_contact, nodes_contact] = &mut sources.contacts;
             let affected = tokio::select! {
-                Some(update) = services.recv() => self.apply(update, services_at, Cluster::update_services),
-                Some(update) = slices.recv() => self.apply(update, slices_at, Cluster::update_slices),
-                Some(update) = nodes.recv() => self.apply(update, nodes_at, Cluster::update_nodes),
+                Some(update) = services.recv() => self.apply(update, services_contact, Cluster::update_services),
+                Some(update) = slices.recv() => self.apply(update, slices_contact, Cluster::update_slices),
+                Some(update) = nodes.recv() => self.apply(update, nodes_contact, Cluster::update_nodes),
                 Some(warnings) = sources.policy_results.recv() => {
                     let before = self.policy_warnings.replace(warnings.clone());
                     before.unwrap_or_default().into_keys().chain(warnings.into_keys()).collect()
@@ -159,7 +168,7 @@ impl Supervisor {
                 }
                 _ = sources.sweep.tick() => {
                     self.sweep();
-                    let may_renew = self.may_renew(sources.viewed_at());
+                    let may_renew = self.may_renew(sources.oldest(|contact| contact.current_at));
                     sources.renewal.advance(may_renew);
                     continue;
                 }
@@ -172,13 +181,15 @@ impl Supervisor {
     fn apply<T>(
         &mut self,
         update: Update<T>,
-        current_at: &mut Duration,
+        contact: &mut Contact,
         change_cache: fn(&mut Cluster, Change<T>) -> BTreeSet<ObjectKey>,
     ) -> BTreeSet<ObjectKey> {
+        contact.heard_at = self.context.now();
         match update {
             Update::Changed(change) => change_cache(&mut self.cluster, change),
+            Update::Listing => BTreeSet::new(),
             Update::Current => {
-                *current_at = self.context.now();
+                contact.current_at = contact.heard_at;
                 BTreeSet::new()
             }
         }
@@ -253,9 +264,10 @@ impl Supervisor {
 }
 
 async fn first_list<T>(updates: &mut mpsc::Receiver<Update<T>>) -> Change<T> {
-    match updates.recv().await {
-        Some(Update::Changed(list)) => list,
-        Some(Update::Current) | None => unreachable!("a watch begins with a list, and never ends"),
+    loop {
+        if let Update::Changed(list) = updates.recv().await.expect("a watch never ends") {
+            return list;
+        }
     }
 }
 

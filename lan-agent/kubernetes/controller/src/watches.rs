@@ -31,6 +31,8 @@ use crate::{
     kubernetes::{Kubernetes, compact, request},
 };
 
+/// The longest silence in a watch. A busy controller or API server may take longer for all events of one
+/// watch, and a new list would only add to that work.
 const WATCH_TIMEOUT: Duration = WATCH_DURATION.saturating_add(Duration::from_secs(4));
 
 /// Objects in one response to a list, as for `kubectl`.
@@ -41,6 +43,8 @@ const QUEUE_LEN_MAX: usize = 256;
 
 pub(crate) enum Update<T> {
     Changed(Change<T>),
+    /// A page of a list has arrived.
+    Listing,
     /// All changes until now have been sent.
     Current,
 }
@@ -97,13 +101,12 @@ impl<T: DeserializeOwned> Watch<T> {
             Some(version) => version,
             None => self.list().await?,
         };
-        let watched = timeout(WATCH_TIMEOUT, self.watch(version)).await;
-        self.version = Some(watched.map_err(|_| Error::Timeout("the API server", WATCH_TIMEOUT))??);
+        self.version = Some(self.watch(version).await?);
         self.send(Update::Current).await;
         Ok(())
     }
 
-    /// Sends nothing until the list is complete, and returns its version.
+    /// Sends no object until the list is complete, and returns its version.
     async fn list(&self) -> Result<String> {
         let mut objects = Vec::new();
         let mut options = ListParams::default().limit(PAGE_LEN);
@@ -119,6 +122,7 @@ impl<T: DeserializeOwned> Watch<T> {
                 self.send(Update::Current).await;
                 return Ok(page.metadata.resource_version.unwrap_or_default());
             }
+            self.send(Update::Listing).await;
         }
     }
 
@@ -126,8 +130,11 @@ impl<T: DeserializeOwned> Watch<T> {
     async fn watch(&self, mut version: String) -> Result<String> {
         let began = Instant::now();
         let options = WatchParams::default().timeout(WATCH_DURATION.as_secs() as u32);
-        let mut events = request(self.api.watch(&options, &version)).await?.boxed();
-        while let Some(event) = events.next().await {
+        let stalled = |_| Error::Timeout("the API server", WATCH_TIMEOUT);
+        let opened =
+            timeout(WATCH_TIMEOUT, self.api.watch(&options, &version)).await.map_err(stalled)?;
+        let mut events = opened.map_err(Error::from_kubernetes)?.boxed();
+        while let Some(event) = timeout(WATCH_TIMEOUT, events.next()).await.map_err(stalled)? {
             let (object, change): (_, fn(T) -> Change<T>) =
                 match event.map_err(Error::from_kubernetes)? {
                     WatchEvent::Added(object) | WatchEvent::Modified(object) => {

@@ -26,7 +26,7 @@ pub const WATCH_DURATION: Duration = Duration::from_secs(5);
 /// The oldest view for which the controller vouches: one watch that stalls, its timeout, and a new list.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(12);
 
-/// With a view of this age, the leader lets the other replica try.
+/// After this long without any news of the cluster, the leader lets the other replica try.
 pub const STEP_DOWN_AGE: Duration = Duration::from_secs(25);
 
 /// How long a dead pod may stay in the catalog before the renewals stop.

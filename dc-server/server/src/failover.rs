@@ -20,7 +20,7 @@
 //! | [`signals`] | path checks and errors that proxies report, and the moves that they cause |
 //! | [`usage`] | what callers look up, and what they use in other datacenters |
 //! | [`returns`] | when lookups move back: hold-down time, steps, relapses, `failover return` |
-//! | [`answers`](self::answers) | what a caller gets: instances and weights, indexes, blocking queries, the cache |
+//! | [`answers`] | what a caller gets: instances and weights, indexes, blocking queries, the cache |
 //! | [`reports`] | what operators see: log, timeline, metrics, `failover explain`, readiness |
 //! | [`drain`] | planned moves: drains, practices and their schedule |
 //! | [`task`] | the loop that updates the facts and, on the leader, stores the records of services |

@@ -11,7 +11,7 @@ use wan_federation::{DatacenterHealth, health::Degradation};
 
 use crate::federation::mirror::policy::StalenessLimits;
 
-/// An outage that ends within this time after its detection is a pause ([`crate::failover::returns::pause`]). That includes the time to
+/// An outage that ends within this time after its detection is a pause (`returns/pause.rs`). That includes the time to
 /// connect again and to update the mirror.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_secs(10);
 

@@ -488,9 +488,11 @@ fn table_contains_every_command_that_calls_an_agent() {
         rows.iter().any(|row| format!("{} ", row.request).starts_with(&format!("{command} ")))
     };
     // `import` requires a management token, and a cluster of Consul. Proxies do not end: they wait
-    // until their requests, which are in the table, are permitted.
+    // until their requests, which are in the table, are permitted. `status` only reads endpoints of the
+    // table, and its exit code says how complete the result is: `cli::status` tests it with ACLs.
     let skipped = [
         "import",
+        "status",
         "connect envoy",
         "connect proxy",
         "connect gateway",

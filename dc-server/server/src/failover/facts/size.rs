@@ -9,7 +9,7 @@
 //! | was deregistered while passing | only under proportional policies, for `scale_in_delay`. The last one counts as failed |
 //! | has a lower weight than before | no |
 //!
-//! The new instance may also come first, as in a blue-green deployment. It has replaced nothing if all instances fail.
+//! The new instance may also come first, as in a blue-green deployment.
 //!
 //! Every server computes the present size from the stored one and the catalog ([`follow`]), so a failure moves lookups
 //! at once. The leader lets entries expire ([`SizeTimers`]), and stores the result.
@@ -29,9 +29,6 @@ const ADDED_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// Instances that follow a size which has lasted less than this belong to the same deployment, and replace nothing.
 const STEADY_MIN: Duration = Duration::from_secs(5);
 
-/// How long the instances of a target may take to fail one after the other, and still count as one outage.
-const OUTAGE_TIME: Duration = Duration::from_secs(30);
-
 /// When the entries of a size expire. Only the leader has these timers, and a new leader begins them again.
 #[derive(Debug, Default)]
 pub(crate) struct SizeTimers {
@@ -39,8 +36,6 @@ pub(crate) struct SizeTimers {
     left: Deadlines,
     added: Deadlines,
     just_added: Deadlines,
-    /// The instances that have failed within [`OUTAGE_TIME`], and do not count because added ones have replaced them.
-    replaced: Deadlines,
     /// Since when the target has had its size, without the instances that were just added; `None` if that is long ago.
     steady_since: Option<Duration>,
     /// When the target has last grown, unless that size has settled.
@@ -144,7 +139,6 @@ impl SizeTimers {
         policy: &FailoverPolicy,
         now: Duration,
     ) -> TargetSize {
-        size.failed += self.wrongly_replaced(stored.unwrap_or(size), size, now);
         if stored.is_none_or(|stored| stored.healthy.is_empty()) && !size.healthy.is_empty() {
             self.steady_since = Some(now);
         }
@@ -176,25 +170,9 @@ impl SizeTimers {
         size
     }
 
-    /// Returns how many replaced instances have failed after all, because no healthy instance is left. Otherwise, an outage
-    /// soon after scaling from 2 to 30 instances would leave a normal size of 2.
-    fn wrongly_replaced(&mut self, stored: TargetSize, size: TargetSize, now: Duration) -> u64 {
-        let uncounted = |size: TargetSize| size.unhealthy.instances.saturating_sub(size.failed);
-        let used = stored.just_added.saturating_sub(size.just_added);
-        let newly_replaced = used.min(uncounted(size).saturating_sub(uncounted(stored)));
-        let all = (self.replaced.len() + newly_replaced).min(uncounted(size));
-        let recent = self.replaced.remaining(all, OUTAGE_TIME, now);
-        if !size.healthy.is_empty() {
-            return 0;
-        }
-
-        self.replaced = Deadlines::default();
-        recent
-    }
-
     /// Returns when the next entry expires; `None` if these timers can be dropped.
     pub(crate) fn next_check(&self) -> Option<Duration> {
-        let all = [&self.lost, &self.left, &self.added, &self.just_added, &self.replaced];
+        let all = [&self.lost, &self.left, &self.added, &self.just_added];
         let deadlines =
             all.into_iter().flat_map(|deadlines| &deadlines.0).map(|(_, deadline)| *deadline);
         deadlines.chain(self.steady_since.map(|since| since + LOST_TIME)).min()
@@ -212,10 +190,6 @@ impl Deadlines {
         }
         self.0.extend((unknown > 0).then(|| (unknown, now.saturating_add(lifetime))));
         self.0.retain(|(known, deadline)| *known > 0 && *deadline > now);
-        self.len()
-    }
-
-    fn len(&self) -> u64 {
         self.0.iter().map(|(known, _)| known).sum()
     }
 }

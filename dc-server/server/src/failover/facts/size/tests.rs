@@ -200,24 +200,3 @@ proptest! {
         }
     }
 }
-
-#[test]
-fn instances_that_all_fail_soon_after_a_growth_have_replaced_nothing() {
-    let count = |healthy: usize, total: usize| InstanceCount {
-        healthy,
-        total,
-        healthy_weight: healthy as u64,
-        total_weight: total as u64,
-        ..InstanceCount::default()
-    };
-    let policy = FailoverPolicy::default();
-    for (last_failure, expected) in [(10, 30), (100, 2)] {
-        let mut timers = SizeTimers::default();
-        let mut size = first(count(2, 2), 0);
-        for (second, healthy, new) in [(0, 30, 28), (5, 12, 0), (6, 2, 0), (last_failure, 0, 0)] {
-            let followed = follow(size, count(healthy, 30), count(new, new));
-            size = timers.expire(Some(size), followed, &policy, Duration::from_secs(second));
-        }
-        assert_eq!(normal(size, &policy).instances, expected);
-    }
-}

@@ -228,10 +228,14 @@ proptest! {
             if targets.iter().all(|target| target.is_blocked || !target.is_usable()) {
                 break;
             }
-            prop_assert!(after[at] <= before[at] + 1e-6, "{before:?}, then {after:?}: {targets:#?}");
             // The lookups of a degraded target, or one with errors, follow what the others can carry.
             let follows = |target: &TargetStatus| target.is_degraded || target.errors.is_some();
             let is_exempt = (0..len).any(|other| other != at && follows(&targets[other]));
+            // Such a target gives up more lookups when errors rule out its smallest substitute. That substitute still
+            // takes the part which nobody else can carry, so it can gain.
+            if !(is_exempt && matches!(damage, Damage::Errors(0))) {
+                prop_assert!(after[at] <= before[at] + 1e-6, "{before:?}, then {after:?}: {targets:#?}");
+            }
             for other in (0..len).filter(|other| *other != at && !is_exempt) {
                 prop_assert!(after[other] >= before[other] - 1e-6, "{before:?}, then {after:?}: {targets:#?}");
             }

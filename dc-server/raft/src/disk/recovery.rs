@@ -33,8 +33,8 @@ use super::{
 /// A damaged log file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{file} is damaged at offset {offset}: {why}. Restore the file from a backup. If a majority of the other servers is \
-     healthy, this server can also join again as a new one: remove its data directory"
+    "{file} is damaged at offset {offset}: {why}. If a majority of the other servers is healthy, remove the data \
+     directory, so that this server joins again as a new one. Otherwise, restore the file from a backup"
 )]
 pub struct DamagedLogFile {
     pub file: String,

@@ -35,8 +35,9 @@ pub enum SnapshotError {
     #[error("cannot read the snapshots at {location}: {source}")]
     Io { location: String, source: io::Error },
     #[error(
-        "{location} is {source}, and there is no older snapshot that the log continues. Restore the \
-         file from a backup, or remove the data directory and let this server join again as a new one"
+        "{location} is {source}, and there is no older snapshot that the log continues. If a majority of \
+         the other servers is healthy, remove the data directory, so that this server joins again as a new one. \
+         Otherwise, restore the file from a backup"
     )]
     Damaged { location: String, source: SnapshotFormatError },
     /// The log was compacted, and the snapshot of the removed entries is gone.

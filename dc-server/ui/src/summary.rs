@@ -1,7 +1,8 @@
 //! The first screen of the start page as plain text, for `causeway status`. It comes from the same reads and the same
 //! advice as the page, but through a connection to an agent, which need not serve the web UI.
 //!
-//! Commands stand in backticks. Texts can contain control characters of users, so whoever prints them escapes them.
+//! The texts mark commands with backticks. They also quote user input, such as service names, so the caller must escape
+//! control characters before printing.
 
 use std::{mem, sync::Arc};
 

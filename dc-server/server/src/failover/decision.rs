@@ -180,7 +180,7 @@ impl TargetPart {
     const REQUESTED: Self = Self { target: 0, share: 1.0 };
 }
 
-/// How the lookups are divided. The fields are those of [`Decision`].
+/// How the lookups are divided. [`Decision`] takes over these fields, and explains them.
 struct Outcome {
     parts: Vec<TargetPart>,
     moved: u8,

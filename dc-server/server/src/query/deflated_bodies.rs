@@ -1,6 +1,6 @@
 //! Deflates long answers for other datacenters, each one only once.
 //!
-//! A thousand instances then fit into the first flight of packets, and have fewer to lose.
+//! A short answer needs fewer round trips while the congestion window is small, and has fewer packets to lose.
 
 use std::{ops::RangeInclusive, sync::Arc};
 

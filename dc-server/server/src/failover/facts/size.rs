@@ -71,8 +71,11 @@ pub(crate) fn follow(before: TargetSize, count: InstanceCount, new: InstanceCoun
     let failed_and_removed = before.unhealthy.part(before.failed.min(removed - leaving.instances));
 
     // Instances that were added lately replace older ones that go. If that does not only undo a growth, the size is as
-    // short as before they came.
-    let replaced = before.just_added.min(failing);
+    // short as before they came. A replacement takes an old and a new instance, so it explains at most half of the failures
+    // of an outage: after scaling from 2 to 30, the 28 new instances cannot all stand in for each other.
+    let most_replaced = if failing > 0 { before.healthy.instances / 2 } else { u64::MAX };
+    let replacements = before.just_added.min(most_replaced);
+    let replaced = replacements.min(failing);
     let gone = leaving.plus(no_longer_healthy.part(replaced));
     let mut size = TargetSize {
         healthy,
@@ -82,7 +85,7 @@ pub(crate) fn follow(before: TargetSize, count: InstanceCount, new: InstanceCoun
         lost: before.lost.plus(failed_and_removed),
         left: before.left.plus(gone.part(gone.instances.saturating_sub(before.added))),
         added: before.added.saturating_sub(gone.instances),
-        just_added: before.just_added.saturating_sub(gone.instances),
+        just_added: replacements.saturating_sub(gone.instances),
     };
 
     // Instances that begin to pass replace missing ones. The rest is growth.

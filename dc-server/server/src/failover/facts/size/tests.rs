@@ -181,6 +181,18 @@ fn a_size_that_keeps_changing_settles_too() {
 
 proptest! {
     #[test]
+    fn an_outage_right_after_a_growth_leaves_at_least_half_of_the_size(
+        (added, at_once) in (0..200_usize, 1..50_usize),
+    ) {
+        let mut service = Service::new(FailoverMode::InOrder);
+        let size = service.add(added, true).after(1);
+        for first in (0..10 + added).step_by(at_once) {
+            service.set(first..(first + at_once).min(10 + added), false).after(0);
+        }
+        prop_assert!(2 * service.after(0) >= size);
+    }
+
+    #[test]
     fn no_instance_is_missing_when_as_many_pass_as_ever(
         changes in proptest::collection::vec((0..5, 0..20_usize, 0..8_usize, 0..15_u64), 1..20),
     ) {

@@ -9,6 +9,7 @@
 mod datacenters;
 mod drains;
 pub(crate) mod overview;
+mod servers;
 mod services;
 mod storage;
 mod witnesses;

@@ -6,19 +6,21 @@
 use std::time::Duration;
 
 use answers::{
+    catalog::HealthEntry,
     drain::DrainStatus,
     error_rates::ErrorRates,
     forecast::FailoverReport,
     status::{DatacenterStatus, FederationStatus, Health},
     timeline::Timeline,
 };
+use api::catalog::{CONSUL_SERVICE, CheckStatus, SERF_HEALTH};
 
 use crate::{
     api::{Api, PageError},
     error_rates,
     failover::{self, Lookups},
     links::Url,
-    status::age,
+    status::{age, is_reachable},
     timeline::{self, RaftFailure},
 };
 
@@ -34,17 +36,20 @@ pub(crate) struct Situation<'a> {
     /// The rates that are high, or that move lookups.
     pub(crate) errors: ErrorRates,
     pub(crate) timeline: Timeline,
+    /// The servers in the catalogs of the reachable datacenters that have a leader.
+    pub(crate) servers: Vec<HealthEntry>,
     /// What could not be read, and why.
     pub(crate) missing: Vec<(String, String)>,
 }
 
 impl<'a> Situation<'a> {
     pub(crate) async fn read(api: &Api, status: &'a FederationStatus) -> Self {
-        let (report, drains, errors, timeline) = tokio::join!(
+        let (report, drains, errors, timeline, servers) = tokio::join!(
             failover::report(api, &[], ""),
             api.get::<Vec<DrainStatus>>(Url::new("/v1/federation/drain").with("stale", "")),
             error_rates::read(api, Some(status), ""),
             timeline::read(api),
+            read_servers(api, status),
         );
         let mut missing = Vec::new();
         let report = or_missing(report, "where lookups go", &mut missing);
@@ -58,7 +63,18 @@ impl<'a> Situation<'a> {
         drains.retain(DrainStatus::is_active);
         let errors = or_missing(errors, "the error rates", &mut missing);
         let timeline = or_missing(timeline, "the timeline", &mut missing);
-        Self { status, report, is_report_complete, is_filtered, drains, errors, timeline, missing }
+        let servers = or_missing(servers, "the failed servers", &mut missing);
+        Self {
+            status,
+            report,
+            is_report_complete,
+            is_filtered,
+            drains,
+            errors,
+            timeline,
+            servers,
+            missing,
+        }
     }
 
     /// Returns how long a datacenter has had its health, and the Unix time in milliseconds of the change, if known.
@@ -81,6 +97,22 @@ impl<'a> Situation<'a> {
         !self.is_filtered && self.missing.is_empty()
     }
 
+    /// Returns the failed servers that autopilot has removed. The status lists them as `left`, like servers that have
+    /// left on purpose, but only the failed ones remain in the catalog.
+    pub(crate) fn removed_servers(&self, dc: &DatacenterStatus) -> Vec<&str> {
+        let mut removed = Vec::new();
+        for entry in self.servers.iter().filter(|entry| entry.node.datacenter == dc.name) {
+            let has_failed = entry
+                .checks
+                .iter()
+                .any(|check| check.id == SERF_HEALTH && check.status == CheckStatus::Critical);
+            if has_failed && dc.present_servers().all(|server| server.name != entry.node.name) {
+                removed.push(entry.node.name.as_str());
+            }
+        }
+        removed
+    }
+
     pub(crate) fn raft_failures<'s>(
         &'s self,
         dc: &'s str,
@@ -95,6 +127,23 @@ impl<'a> Situation<'a> {
     pub(crate) fn drain(&self, dc: &str) -> Option<&DrainStatus> {
         self.drains.iter().find(|drain| drain.datacenter == dc)
     }
+}
+
+/// Leaves out the datacenters that would not answer, or whose catalog no leader updates.
+async fn read_servers(api: &Api, status: &FederationStatus) -> Result<Vec<HealthEntry>, PageError> {
+    // With a comma, even a single name is a list, to which no failover policy applies.
+    let list: String = status
+        .datacenters
+        .iter()
+        .filter(|dc| is_reachable(&dc.health) && dc.health != Health::Leaderless)
+        .flat_map(|dc| [dc.name.as_str(), ","])
+        .collect();
+    if list.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let url = Url::new("/v1/health/service").name(CONSUL_SERVICE);
+    api.poll(url.with("dc", &list).with("stale", "")).await
 }
 
 fn or_missing<T: Default>(

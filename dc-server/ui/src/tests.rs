@@ -138,6 +138,7 @@ fn hostile_api() -> FakeApi {
             "Name": MARKUP, "Datacenter": "dc1", "Kind": MARKUP, "Tags": [MARKUP], "InstanceCount": 1,
             "InstancesWarning": 0, "InstancesCritical": 1 }]))
         .with("/v1/health/service/web", json!([{ "Node": node, "Service": service, "Checks": [check] }]))
+        .with("/v1/health/service/consul", json!([]))
         .with("/v1/config/service-resolver/web", json!({ "Name": MARKUP }))
         .with("/v1/catalog/nodes", json!([node]))
         .with("/v1/health/state/critical", json!([check]))

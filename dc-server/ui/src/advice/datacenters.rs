@@ -9,7 +9,7 @@ use answers::{
 };
 use maud::{Markup, html};
 
-use super::{Advice, Severity, traffic_from, witnesses};
+use super::{Advice, Severity, servers, traffic_from, witnesses};
 use crate::{
     situation::Situation,
     status::is_reachable,
@@ -31,7 +31,10 @@ enum Problem {
     NoDirectPath,
     OneWay,
     Leaderless,
-    Partial,
+    /// Some local servers reach a server that others do not reach.
+    Disputed,
+    /// Still `partial`, although no server is down any more.
+    Recovering,
     /// A site has half of the voters or more.
     Sites,
     Lossy,
@@ -55,6 +58,8 @@ pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
             }
             // The advice about storage names the cause.
             Some(Problem::Leaderless) if situation.raft_failures(&dc.name).next().is_some() => None,
+            // The advice about servers names those that are still down.
+            Some(Problem::Recovering) if !situation.removed_servers(dc).is_empty() => None,
             found => found,
         };
         for problem in found.into_iter().chain(dc.site_problem.as_ref().map(|_| Problem::Sites)) {
@@ -62,7 +67,8 @@ pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
         }
     }
     let advice = problems.iter().map(|(problem, all)| describe(situation, *problem, all));
-    advice.chain(missing_primary(status)).chain(remote_links(situation)).collect()
+    let failed = status.datacenters.iter().filter_map(|dc| servers::advise(situation, dc));
+    advice.chain(failed).chain(missing_primary(status)).chain(remote_links(situation)).collect()
 }
 
 fn missing_primary(status: &FederationStatus) -> Option<Advice> {
@@ -176,13 +182,21 @@ fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> 
         Some(Health::Rejecting) => Problem::Rejecting,
         Some(Health::OneWay) => Problem::OneWay,
         Some(Health::Leaderless) => Problem::Leaderless,
-        Some(Health::Partial) => Problem::Partial,
+        // Failed servers have their own advice.
+        Some(Health::Partial) if dc.failed_servers().next().is_some() => return None,
+        Some(Health::Partial) if has_failed_path(dc) => Problem::Disputed,
+        Some(Health::Partial) => Problem::Recovering,
         Some(Health::Lossy) => Problem::Lossy,
         Some(Health::Slow) => Problem::Slow,
         Some(Health::Lagging) => Problem::Lagging,
         Some(Health::Unseen) => Problem::Unseen,
         Some(Health::Unknown) | None => Problem::Other,
     })
+}
+
+fn has_failed_path(dc: &DatacenterStatus) -> bool {
+    let mut observers = dc.present_servers().flat_map(|server| &server.watched_by);
+    observers.any(|observer| observer.path == "down")
 }
 
 /// With a single other datacenter, nobody can tell which of the two has failed.
@@ -215,15 +229,10 @@ fn title(status: &FederationStatus, problem: Problem, datacenters: &[&Datacenter
         (Problem::NoDirectPath, _) => format!("{own} cannot reach {names}, but others can"),
         (Problem::OneWay, _) => format!("{own} cannot reach {names}, although packets arrive"),
         (Problem::Leaderless, _) => format!("{names} {has} no leader"),
-        (Problem::Partial, [dc]) => {
-            let down = dc.failed_servers().count();
-            let (_, all) = dc.servers_up();
-            format!(
-                "{down} of {all} servers of {names} {}",
-                if down == 1 { "is down" } else { "are down" }
-            )
+        (Problem::Disputed, _) => {
+            format!("Some servers of {own} cannot reach all servers of {names}")
         }
-        (Problem::Partial, _) => format!("Some servers of {names} are down"),
+        (Problem::Recovering, _) => format!("{names} {is} recovering from a server failure"),
         (Problem::Sites, _) => format!("{names} would not survive the loss of every site"),
         (Problem::Lossy, _) => format!("Packets to {names} get lost"),
         (Problem::Slow, _) => format!("Packets to {names} take far longer than usual"),
@@ -257,7 +266,8 @@ fn effect(
             "Requests to " (names) " go through other datacenters if these reach it. Otherwise they fail."
         },
         Problem::Leaderless => html! { "Writes in " (names) " fail. DNS and stale reads work." },
-        Problem::Partial => html! { "Nobody yet: the remaining servers answer all requests." },
+        Problem::Disputed => html! { "Nobody yet: the remaining servers answer all requests." },
+        Problem::Recovering => html! { "Nobody." },
         Problem::Sites => {
             html! { "Nobody yet. If the largest site is lost, writes and locks stop, and the latest writes may be gone." }
         }
@@ -290,7 +300,7 @@ fn action(
             b { "If you switched " (names) " off, finish the maintenance." } " Then start " (names) ", and run "
             code { "causeway federation return " (argument(datacenters)) } ". Otherwise check the power and the network."
         },
-        Problem::NoDirectPath => html! {
+        Problem::NoDirectPath | Problem::Disputed => html! {
             b { "Check the network between " (own) " and " (names) " (UDP port 8302)." }
         },
         Problem::Rejecting => html! {
@@ -310,9 +320,7 @@ fn action(
             " More than half of all servers must run. If that is impossible, recover the remaining ones with "
             code { "peers.json" } "."
         },
-        Problem::Partial => {
-            html! { b { "Check the failed servers" (failed_servers(datacenters)) "." } }
-        }
+        Problem::Recovering => html! { b { "Wait a few seconds." } " No server is down now." },
         Problem::Sites => html! {
             b { "Give every site fewer than half of the voters." }
         },
@@ -402,6 +410,7 @@ mod tests {
             drains: drains.to_vec(),
             errors: Default::default(),
             timeline: Default::default(),
+            servers: Vec::new(),
             missing: Vec::new(),
         })
     }

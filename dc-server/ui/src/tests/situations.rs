@@ -287,3 +287,56 @@ async fn the_age_of_a_current_mirror_does_not_count_up() {
     status["Datacenters"][1]["MirrorAgeSeconds"] = json!(1.2);
     check(&api, "/ui/", &["1 s</data>"], &[]).await;
 }
+
+/// A datacenter has `alive` servers, and the status lists a further one as `left`. `check` is the status of that
+/// server in the catalog, if it is still registered.
+fn with_left_server(position: usize, alive: usize, check: Option<&str>) -> FakeApi {
+    let mut api = federation("healthy", &json!({}));
+    let dc = format!("dc{}", position + 1);
+    let running = (0..alive)
+        .map(|number| json!({ "Name": format!("a{number}"), "Status": "alive", "Path": "up" }));
+    let left = json!({ "Name": "s3", "Status": "left", "Path": "down" });
+    let status = api.answers.get_mut("/v1/federation/status").unwrap();
+    status["Datacenters"][position]["Servers"] = Value::from_iter(running.chain([left]));
+
+    let entry = check.map(|check| {
+        json!({ "Node": { "Node": "s3", "Datacenter": dc }, "Checks": [{ "CheckID": "serfHealth", "Status": check }] })
+    });
+    api.with("/v1/health/service/consul", Value::from_iter(entry))
+}
+
+#[tokio::test]
+async fn a_failed_server_is_a_problem_after_autopilot_has_removed_it() {
+    for (position, dc) in ["dc1", "dc2"].into_iter().enumerate() {
+        let summary = summarize(&with_left_server(position, 2, Some("critical"))).await;
+        assert_eq!(summary.state, State::Warning);
+        assert_eq!(summary.headline, format!("1 of 3 servers of {dc} is down"));
+        let problem = &summary.problems[0];
+        let risk = format!("Nobody yet, but one more server failure stops writes in {dc}.");
+        assert_eq!(problem.affected, [risk]);
+        assert!(problem.action[1].contains("`causeway force-leave s3`"), "{problem:?}");
+    }
+
+    let api = with_left_server(0, 4, Some("critical"));
+    check(&api, "/ui/", &["1 of 5 servers of dc1 is down</h1>"], &["stops writes"]).await;
+}
+
+#[tokio::test]
+async fn a_server_that_has_left_is_no_problem() {
+    for check in [None, Some("passing")] {
+        assert_eq!(summarize(&with_left_server(0, 2, check)).await.state, State::Healthy);
+    }
+}
+
+#[tokio::test]
+async fn a_partial_datacenter_without_failed_servers_is_recovering_or_has_a_failed_path() {
+    let mut api = federation("partial", &json!({}));
+    assert_eq!(summarize(&api).await.headline, "dc2 is recovering from a server failure");
+
+    let status = api.answers.get_mut("/v1/federation/status").unwrap();
+    status["Datacenters"][1]["Servers"][0]["WatchedBy"] = json!([{ "Path": "down" }]);
+    assert_eq!(
+        summarize(&api).await.headline,
+        "Some servers of dc1 cannot reach all servers of dc2"
+    );
+}

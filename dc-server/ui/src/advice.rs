@@ -121,13 +121,20 @@ fn traffic_from(situation: &Situation<'_>, datacenters: &[&str]) -> Markup {
 
 fn traffic(all: &[Lookups<'_>]) -> Markup {
     html! {
-        @for Lookups { service, caller } in all.iter().take(LOOKUPS_SHOWN) {
-            p {
-                "Lookups of " b { (service) } (selection(&caller.answers.lookup))
-                " from " (caller.datacenter) @if caller.answers.now.is_empty() { " find " } @else { " go to " }
-                (answering(&caller.answers.now, service)) "."
-            }
-        }
+        @for lookups in all.iter().take(LOOKUPS_SHOWN) { (destination(*lookups)) }
         @if all.len() > LOOKUPS_SHOWN { p { a href="#services" { "and " (all.len() - LOOKUPS_SHOWN) " more" } } }
+    }
+}
+
+fn destination(lookups: Lookups<'_>) -> Markup {
+    let Lookups { service, caller } = lookups;
+    let now = &caller.answers.now;
+    html! {
+        p {
+            "Lookups of " b { (service) } (selection(&caller.answers.lookup)) " from " (caller.datacenter)
+            @if !now.is_empty() { " go to " (answering(now, service)) "." }
+            @else if let Some(dc) = lookups.last_resort() { " go to unconfirmed instances in " (dc) "." }
+            @else { " find no healthy instance." }
+        }
     }
 }

@@ -22,6 +22,14 @@ pub(crate) struct Lookups<'a> {
     pub(crate) caller: &'a CallerReport,
 }
 
+impl<'a> Lookups<'a> {
+    /// Returns the datacenter whose unconfirmed instances the callers get, because there are no others.
+    pub(crate) fn last_resort(self) -> Option<&'a str> {
+        let group = self.caller.answers.unconfirmed.iter().find(|group| group.last_resort)?;
+        Some(group.datacenter.as_str())
+    }
+}
+
 /// Returns the lookups of all services that say something about their service.
 pub(crate) fn lookups(report: &FailoverReport) -> impl Iterator<Item = Lookups<'_>> {
     report.services.iter().flat_map(|report| {

@@ -19,6 +19,10 @@ use crate::{
 /// Datacenters with the same problem that are described without a click.
 const DESCRIBED_MAX: usize = 2;
 
+/// How the evidence quotes `ConnectError::PeerRejected` and `ConnectError::RejectedByPeer` of the transport.
+const CERTIFICATE_ERRORS: [&str; 2] =
+    ["rejected the certificate", "rejected this node's certificate"];
+
 /// The most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Problem {
@@ -27,6 +31,8 @@ enum Problem {
     Lost,
     /// It rejects the datacenter of this agent, which was removed or has the name of another cluster.
     Rejecting,
+    /// Unreachable, because one side rejects the certificate of the other.
+    Certificate,
     /// Lost, but other datacenters reach it.
     NoDirectPath,
     OneWay,
@@ -100,7 +106,11 @@ fn describe(
     datacenters: &[&DatacenterStatus],
 ) -> Advice {
     let status = situation.status;
-    let is_lost = matches!(problem, Problem::Isolated | Problem::Lost | Problem::SwitchedOff);
+    let is_lost = match problem {
+        Problem::Isolated | Problem::Lost | Problem::SwitchedOff => true,
+        Problem::Certificate => datacenters.iter().all(|dc| dc.health == Health::Lost),
+        _ => false,
+    };
     let unmirrored = datacenters.iter().filter(|dc| is_lost && dc.mirror_age_seconds.is_none());
     let unmirrored = name_or_count(unmirrored.map(|dc| &*dc.name), "datacenter");
     // Only services without instances outside of the lost datacenters have no callers.
@@ -112,6 +122,7 @@ fn describe(
         Problem::Isolated
         | Problem::Lost
         | Problem::Rejecting
+        | Problem::Certificate
         | Problem::Leaderless
         | Problem::Unseen => Severity::Critical,
         Problem::SwitchedOff
@@ -176,6 +187,7 @@ fn remote_links(situation: &Situation<'_>) -> Vec<Advice> {
 fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> {
     Some(match dc.effective_health().known() {
         Some(Health::Healthy | Health::Left) => return None,
+        Some(Health::Lost | Health::OneWay) if has_certificate_error(dc) => Problem::Certificate,
         Some(Health::Lost) if is_isolated(status) => Problem::Isolated,
         Some(Health::Lost) if !reached_by(status, dc).is_empty() => Problem::NoDirectPath,
         Some(Health::Lost) => Problem::Lost,
@@ -192,6 +204,10 @@ fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> 
         Some(Health::Unseen) => Problem::Unseen,
         Some(Health::Unknown) | None => Problem::Other,
     })
+}
+
+fn has_certificate_error(dc: &DatacenterStatus) -> bool {
+    CERTIFICATE_ERRORS.into_iter().any(|error| dc.evidence.contains(error))
 }
 
 fn has_failed_path(dc: &DatacenterStatus) -> bool {
@@ -222,6 +238,9 @@ fn title(status: &FederationStatus, problem: Problem, datacenters: &[&Datacenter
         (Problem::SwitchedOff, _) => format!("{names} {is} unreachable after a drain"),
         (Problem::Rejecting, _) => {
             format!("{names} {} {own}", if one { "rejects" } else { "reject" })
+        }
+        (Problem::Certificate, _) => {
+            format!("{own} cannot reach {names}: a certificate is rejected")
         }
         (Problem::NoDirectPath, [dc]) => {
             format!("{own} cannot reach {names}, but {} can", enumerate(&reached_by(status, dc)))
@@ -262,7 +281,7 @@ fn effect(
                 " No third datacenter can confirm the loss: if only the link has failed, " (names) " continues to run."
             }
         },
-        Problem::NoDirectPath | Problem::OneWay => html! {
+        Problem::Certificate | Problem::NoDirectPath | Problem::OneWay => html! {
             "Requests to " (names) " go through other datacenters if these reach it. Otherwise they fail."
         },
         Problem::Leaderless => html! { "Writes in " (names) " fail. DNS and stale reads work." },
@@ -307,6 +326,10 @@ fn action(
             b { "Read the reason in the evidence." }
             " If " (own) " was removed from the federation by mistake, run "
             code { "causeway federation remove -undo " (own) } " in another datacenter."
+        },
+        Problem::Certificate => html! {
+            b { "Replace the rejected certificate, or let all servers trust its CA." }
+            " " code { "causeway federation diagnose" } " tests the certificates of all servers."
         },
         Problem::OneWay => html! {
             b { "Check firewalls and routes from " (own) " to " (names) " (UDP port 8302)." }

@@ -20,6 +20,8 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
     NoInstance,
+    /// The callers get unconfirmed instances, because there are no others.
+    LastResort,
     Errors,
     BlockedPath,
     ChecksIgnored,
@@ -60,7 +62,10 @@ pub(super) fn advise(medium: Medium<'_>, situation: &Situation<'_>) -> Vec<Advic
 fn causes<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(Cause, &'a str)> {
     let Lookups { service, caller } = lookups;
     if caller.outcome == LookupOutcome::Nowhere {
-        return vec![(Cause::NoInstance, caller.datacenter.as_str())];
+        return match lookups.last_resort() {
+            Some(dc) => vec![(Cause::LastResort, dc)],
+            None => vec![(Cause::NoInstance, caller.datacenter.as_str())],
+        };
     }
     let mut causes: Vec<(Cause, &str)> = Vec::new();
     for ceiling in &caller.answers.ceilings {
@@ -133,6 +138,9 @@ impl Group<'_> {
         let services = name_services(self.lookups.iter().map(|it| it.service));
         match self.cause {
             Cause::NoInstance => format!("Callers in {dc} find no healthy instance of {services}"),
+            Cause::LastResort => {
+                format!("Callers in {callers} only get unconfirmed instances of {services}")
+            }
             Cause::Errors => format!("Requests to {services} in {dc} fail"),
             Cause::BlockedPath if !self.is_in_use() && !self.has_moved() => {
                 format!("A failover of {services} from {callers} to {dc} would not work")
@@ -195,6 +203,7 @@ impl Group<'_> {
             "Applications in " (self.callers()) " that call " (self.services()) ". "
             @match self.cause {
                 Cause::NoInstance => "Their lookups return no usable address.",
+                Cause::LastResort => { "Their lookups return the last known addresses in " (dc) ", which may no longer work." },
                 Cause::ChecksIgnored => "They may get instances that do not work.",
                 Cause::Errors | Cause::BlockedPath if self.is_in_use() => { "Some or all of their requests still go to " (dc) "." },
                 Cause::BlockedPath if !self.has_moved() => {
@@ -229,6 +238,10 @@ impl Group<'_> {
                 Cause::NoInstance => {
                     b { "Repair or start instances of " (services) "." }
                     @if lacks_policy { " If another datacenter has some, add a failover policy." }
+                },
+                Cause::LastResort => {
+                    b { "Check the connection to " (dc) ", and the agents or programs that register " (services) " there." }
+                    " The instances may still be running."
                 },
                 Cause::Errors => b { "Check the logs and the latest release of " (services) " in " (dc) "." },
                 Cause::BlockedPath => {

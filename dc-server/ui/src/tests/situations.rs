@@ -340,3 +340,21 @@ async fn a_partial_datacenter_without_failed_servers_is_recovering_or_has_a_fail
         "Some servers of dc1 cannot reach all servers of dc2"
     );
 }
+
+#[tokio::test]
+async fn a_rejected_certificate_comes_before_the_unconfirmed_instances_that_it_causes() {
+    let unconfirmed =
+        json!([{ "Datacenter": "dc2", "Instances": 1, "LastResort": true, "Text": "x" }]);
+    let caller = json!({ "Outcome": "nowhere", "Now": [], "Unconfirmed": unconfirmed });
+    let mut api = federation("one-way", &caller);
+    let status = api.answers.get_mut("/v1/federation/status").unwrap();
+    status["Datacenters"][1]["Evidence"] =
+        json!("dc2-a (rejected the certificate of 10.2.0.1:8302)");
+
+    let summary = summarize(&api).await;
+    let [cause, effect] = &summary.problems[..] else { panic!("{summary:?}") };
+    assert_eq!(cause.title, "dc1 cannot reach dc2: a certificate is rejected");
+    assert!(cause.action[0].contains("`causeway federation diagnose`"), "{cause:?}");
+    assert!(effect.affected[0].contains("last known addresses in dc2"), "{effect:?}");
+    assert_eq!(effect.traffic, ["Lookups of web from dc1 go to unconfirmed instances in dc2."]);
+}

@@ -28,6 +28,9 @@ enum Cause {
     TooFewHealthy,
     /// The callers avoid a datacenter that this agent considers healthy.
     Connection,
+    /// The policy has `Return = "manual"`, and nobody has permitted the return.
+    ManualReturn,
+    /// The lookups move back by themselves.
     Waiting,
 }
 
@@ -73,6 +76,7 @@ fn causes<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(Cause,
         let cause = match ceiling.reason {
             Reason::TooFewHealthy => Cause::TooFewHealthy,
             Reason::Errors => Cause::Errors,
+            Reason::Waiting if waits_for_operator(lookups) => Cause::ManualReturn,
             Reason::Waiting => Cause::Waiting,
             Reason::Unreachable | Reason::Degraded if is_healthy => Cause::Connection,
             _ => continue,
@@ -96,6 +100,12 @@ fn causes<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(Cause,
     causes.sort();
     causes.dedup();
     causes
+}
+
+/// The forecast only says this in the text that the server's `forecast/pending_return.rs` writes.
+fn waits_for_operator(lookups: Lookups<'_>) -> bool {
+    let pending = lookups.caller.answers.pending_return.as_ref();
+    pending.is_some_and(|pending| pending.text.contains("when an operator runs"))
 }
 
 impl Group<'_> {
@@ -151,6 +161,9 @@ impl Group<'_> {
             Cause::ChecksIgnored => format!("{dc} ignores the failing health checks of {services}"),
             Cause::TooFewHealthy => format!("{dc} has too few healthy instances of {services}"),
             Cause::Connection => format!("Lookups from {callers} avoid {dc}"),
+            Cause::ManualReturn => {
+                format!("Lookups of {services} wait for an operator to move them back to {dc}")
+            }
             Cause::Waiting => format!("Lookups of {services} have not all moved back to {dc} yet"),
         }
     }
@@ -251,15 +264,21 @@ impl Group<'_> {
                 Cause::ChecksIgnored => b { "Find out whether the checks or the instances are broken." },
                 Cause::TooFewHealthy => b { "Repair or replace the failed instances of " (services) " in " (dc) "." },
                 Cause::Connection => b { "Check the network and any mesh gateways between " (self.callers()) " and " (dc) "." },
-                Cause::Waiting => {
-                    b { "Wait, or run " code { "causeway failover return -all SERVICE" } "." }
+                Cause::ManualReturn => {
+                    b { "If " (dc) " is ready for the traffic, let the lookups move back." }
+                    " The failover policy asks for a manual return, so waiting does not help."
                 },
+                Cause::Waiting => { b { "Wait." } " Lookups move back by themselves." },
             }
             @for Lookups { service, caller } in self.by_service().take(LOOKUPS_SHOWN) {
-                p {
-                    (self.checks_of(medium, service))
-                    @if let Some(pending) = &caller.answers.pending_return {
-                        ". " @if self.lookups.len() > 1 { "From " (caller.datacenter) ": " } (sentence(&pending.text))
+                @if self.cause == Cause::ManualReturn {
+                    p { "Run " code { "causeway failover return -all " (shell_word(service)) } "." }
+                } @else {
+                    p {
+                        (self.checks_of(medium, service))
+                        @if let Some(pending) = &caller.answers.pending_return {
+                            ". " @if self.lookups.len() > 1 { "From " (caller.datacenter) ": " } (sentence(&pending.text))
+                        }
                     }
                 }
             }

@@ -284,7 +284,10 @@ fn effect(
         Problem::Certificate | Problem::NoDirectPath | Problem::OneWay => html! {
             "Requests to " (names) " go through other datacenters if these reach it. Otherwise they fail."
         },
-        Problem::Leaderless => html! { "Writes in " (names) " fail. DNS and stale reads work." },
+        Problem::Leaderless => html! {
+            "Writes in " (names) " fail. DNS and stale reads work."
+            @for dc in datacenters { (leaderless_primary(status, dc)) }
+        },
         Problem::Disputed => html! { "Nobody yet: the remaining servers answer all requests." },
         Problem::Recovering => html! { "Nobody." },
         Problem::Sites => {
@@ -298,6 +301,16 @@ fn effect(
         }
         Problem::Rejecting | Problem::Unseen => html! { "Requests to " (names) " fail." },
         Problem::Other => html! { "Requests to " (names) " may fail." },
+    }
+}
+
+/// Returns a further sentence about a datacenter without a leader if other datacenters depend on it as their primary.
+pub(super) fn leaderless_primary(status: &FederationStatus, dc: &DatacenterStatus) -> Markup {
+    let is_primary = status.primary.as_ref().is_some_and(|primary| primary.datacenter == dc.name);
+    html! {
+        @if is_primary && status.datacenters.len() > 1 {
+            " " (dc.name) " is the primary datacenter, so no datacenter can change global ACLs or configuration entries."
+        }
     }
 }
 
@@ -340,8 +353,9 @@ fn action(
         },
         Problem::Leaderless => html! {
             b { "Start the failed servers" (failed_servers(datacenters)) "." }
-            " More than half of all servers must run. If that is impossible, recover the remaining ones with "
-            code { "peers.json" } "."
+            " More than half of all servers must run. Only if their disks are gone, recover the remaining servers with "
+            code { "peers.json" } ". That can lose the latest writes, so first read “Majority permanently lost” in \
+             docs/operate/servers.md."
         },
         Problem::Recovering => html! { b { "Wait a few seconds." } " No server is down now." },
         Problem::Sites => html! {
@@ -460,6 +474,16 @@ mod tests {
         let [advice] = &advise(&status, &[])[..] else { panic!("one piece of advice") };
         assert_eq!(advice.severity, Severity::Critical);
         assert!(advice.action.0.contains("promote -force dc1"), "{}", advice.action.0);
+    }
+
+    #[test]
+    fn a_primary_without_a_leader_affects_all_datacenters() {
+        let leaderless =
+            |name: &str| advise(&status(&[(name, "leaderless")], &json!([])), &[]).remove(0);
+        let primary = leaderless("dc2");
+        assert!(primary.affected.0.contains("global ACLs"), "{primary:?}");
+        assert!(primary.action.0.contains("can lose the latest writes"), "{primary:?}");
+        assert!(!leaderless("dc3").affected.0.contains("global ACLs"));
     }
 
     #[test]

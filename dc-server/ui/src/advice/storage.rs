@@ -3,7 +3,7 @@
 use answers::status::{DatacenterStatus, Health};
 use maud::{Markup, html};
 
-use super::{Advice, Severity, traffic_from};
+use super::{Advice, Severity, datacenters::leaderless_primary, traffic_from};
 use crate::{situation::Situation, timeline::RaftFailure, wording::name_or_count};
 
 pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
@@ -42,6 +42,7 @@ fn describe(
             @if is_leaderless {
                 "Everything that writes in " (dc.name) ", which has no leader: registrations, health updates, keys \
                  and locks fail. DNS and stale reads return the last stored state."
+                (leaderless_primary(situation.status, dc))
             } @else {
                 "Nobody, as long as more than half of the servers of " (dc.name) " work. Otherwise its writes stop."
             }

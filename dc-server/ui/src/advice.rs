@@ -120,10 +120,16 @@ fn traffic_from(situation: &Situation<'_>, datacenters: &[&str]) -> Markup {
 }
 
 fn traffic(all: &[Lookups<'_>]) -> Markup {
+    let shown = count_shown(all.len());
     html! {
-        @for lookups in all.iter().take(LOOKUPS_SHOWN) { (destination(*lookups)) }
-        @if all.len() > LOOKUPS_SHOWN { p { a href="#services" { "and " (all.len() - LOOKUPS_SHOWN) " more" } } }
+        @for lookups in all.iter().take(shown) { (destination(*lookups)) }
+        @if all.len() > shown { p { a href="#services" { "and " (all.len() - shown) " more" } } }
     }
+}
+
+/// Returns how many lines of a list to show. A single further line takes no more room than "and 1 more".
+fn count_shown(lines: usize) -> usize {
+    if lines <= LOOKUPS_SHOWN + 1 { lines } else { LOOKUPS_SHOWN }
 }
 
 fn destination(lookups: Lookups<'_>) -> Markup {

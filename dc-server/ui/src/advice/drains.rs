@@ -58,7 +58,7 @@ fn evidence(drain: &DrainStatus) -> Markup {
         p {
             "A drain moves traffic out of " (dc) " on purpose"
             @if !drain.reason.is_empty() { " (“" (drain.reason) "”)" } "."
-            @if drain.is_paused() { " Reason for the pause: " b { (drain.paused) } "." }
+            @if drain.is_paused() { " Reason at the time of the pause: " b { (drain.paused) } "." }
         }
         @for it in drain.remaining.iter().take(LOOKUPS_SHOWN) {
             p {

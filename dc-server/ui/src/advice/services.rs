@@ -8,7 +8,7 @@ use answers::{
 };
 use maud::{Markup, html};
 
-use super::{Advice, LOOKUPS_SHOWN, Medium, Severity, traffic};
+use super::{Advice, Medium, Severity, count_shown, traffic};
 use crate::{
     error_rates::is_high,
     failover::{Lookups, explanation},
@@ -169,12 +169,13 @@ impl Group<'_> {
     }
 
     fn evidence(&self, situation: &Situation<'_>) -> Markup {
-        let omitted = self.by_service().skip(LOOKUPS_SHOWN).count();
+        let shown = count_shown(self.by_service().count());
+        let omitted = self.by_service().skip(shown).count();
         html! {
             @if self.cause == Cause::TooFewHealthy {
                 p { "Instances of " (self.services()) " in " (self.dc) " fail their health checks or are gone." }
             }
-            @for lookups in self.by_service().take(LOOKUPS_SHOWN) { (self.evidence_of(situation, lookups)) }
+            @for lookups in self.by_service().take(shown) { (self.evidence_of(situation, lookups)) }
             @if omitted > 0 { p { a href="#services" { "and " (count(omitted, "more service")) } } }
         }
     }
@@ -227,16 +228,15 @@ impl Group<'_> {
         }
     }
 
-    /// Leads to the health checks of a service.
-    fn checks_of(&self, medium: Medium<'_>, service: &str) -> Markup {
+    /// Leads to the details of a service.
+    fn details_of(&self, medium: Medium<'_>, service: &str) -> Markup {
         match medium {
             Medium::Page(cx) => {
                 let place = if self.cause == Cause::NoInstance { "*" } else { self.dc };
                 html! { a href={ (cx.page_of(place, "services").name(service)) "#instances" } { "Instances and checks of " (service) } }
             }
             Medium::Terminal => html! {
-                "Health checks of " (service) ": "
-                code { "causeway watch -type=checks -datacenter=" (self.dc) " -service=" (shell_word(service)) }
+                "Details of " (service) ": " code { "causeway failover explain -service=" (shell_word(service)) }
             },
         }
     }
@@ -246,6 +246,7 @@ impl Group<'_> {
             self.lookups.iter().any(|it| it.caller.answers.reason == Reason::NoPolicy);
         let dc = self.dc;
         let services = self.services();
+        let shown = count_shown(self.by_service().count());
         html! {
             @match self.cause {
                 Cause::NoInstance => {
@@ -270,12 +271,12 @@ impl Group<'_> {
                 },
                 Cause::Waiting => { b { "Wait." } " Lookups move back by themselves." },
             }
-            @for Lookups { service, caller } in self.by_service().take(LOOKUPS_SHOWN) {
+            @for Lookups { service, caller } in self.by_service().take(shown) {
                 @if self.cause == Cause::ManualReturn {
                     p { "Run " code { "causeway failover return -all " (shell_word(service)) } "." }
                 } @else {
                     p {
-                        (self.checks_of(medium, service))
+                        (self.details_of(medium, service))
                         @if let Some(pending) = &caller.answers.pending_return {
                             ". " @if self.lookups.len() > 1 { "From " (caller.datacenter) ": " } (sentence(&pending.text))
                         }

@@ -90,7 +90,13 @@ async fn a_pause_that_ends_by_itself_needs_no_command() {
         federation("healthy", &divided("drained")).with("/v1/federation/drain", json!([drain]))
     };
     check(&paused(false), "/ui/", &["paused at 25 %</h1>", "-resume dc1"], &["Also:"]).await;
-    check(&paused(true), "/ui/", &["continues by itself"], &["-resume"]).await;
+    check(
+        &paused(true),
+        "/ui/",
+        &["at the time of the pause", "continues by itself"],
+        &["-resume"],
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -166,7 +172,7 @@ async fn a_lost_datacenter_does_not_fail_the_page_of_certificates() {
 #[tokio::test]
 async fn shared_advice_describes_a_limited_number_of_services_separately() {
     let api = federation("healthy", &divided("too-few-healthy"));
-    let services = [("a", 100), ("b", 50), ("c", 25), ("d", 25)].map(|(name, moved)| {
+    let services = [("a", 100), ("b", 50), ("c", 25), ("d", 25), ("e", 25)].map(|(name, moved)| {
         let mut service = api.answers["/v1/federation/failover"]["Services"][0].clone();
         service["Service"] = name.into();
         service["Callers"][0]["Moved"] = moved.into();
@@ -178,7 +184,7 @@ async fn shared_advice_describes_a_limited_number_of_services_separately() {
         "50 %</b> of the lookups of b",
         "/b#instances",
         "From dc1: Waits for b.",
-        "1 more service",
+        "2 more services",
     ];
     check(&api, "/ui/", &texts, &["/d#instances"]).await;
 }
@@ -246,7 +252,7 @@ async fn the_summary_has_the_advice_of_the_page() {
         problem.traffic,
         ["Lookups of web from dc1 go to dc1 75 % (2 instances), dc2 25 % (2 instances)."]
     );
-    assert!(problem.action[1].contains("`causeway watch -type=checks"), "{problem:?}");
+    assert!(problem.action[1].contains("`causeway failover explain -service=web`"), "{problem:?}");
 }
 
 #[tokio::test]
@@ -379,4 +385,16 @@ async fn the_hold_down_time_needs_no_command() {
     let summary = summarize(&waiting("lookups move back after the hold-down time")).await;
     assert_eq!(summary.state, State::Planned);
     assert_eq!(summary.problems[0].action[0], "Wait. Lookups move back by themselves.");
+}
+
+#[tokio::test]
+async fn a_single_further_line_is_shown_instead_of_counted() {
+    let api = federation("healthy", &divided("too-few-healthy"));
+    let services = ["a", "b", "c", "d"].map(|name| {
+        let mut service = api.answers["/v1/federation/failover"]["Services"][0].clone();
+        service["Service"] = name.into();
+        service
+    });
+    let api = api.with("/v1/federation/failover", json!({ "Services": services }));
+    check(&api, "/ui/", &["Lookups of <b>d</b>", "/d#instances"], &["and 1 more"]).await;
 }

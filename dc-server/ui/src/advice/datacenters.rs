@@ -19,6 +19,9 @@ use crate::{
 /// Datacenters with the same problem that are described without a click.
 const DESCRIBED_MAX: usize = 2;
 
+/// Datacenters notice the return of another one at different times. For this long, their disagreement is no failed link.
+const AGREEMENT_SECONDS: f64 = 10.0;
+
 /// How the evidence quotes `ConnectError::PeerRejected` and `ConnectError::RejectedByPeer` of the transport.
 const CERTIFICATE_ERRORS: [&str; 2] =
     ["rejected the certificate", "rejected this node's certificate"];
@@ -165,10 +168,12 @@ fn describe(
 fn remote_links(situation: &Situation<'_>) -> Vec<Advice> {
     let status = situation.status;
     let mut links = BTreeSet::new();
-    for dc in status.datacenters.iter().filter(|dc| !dc.own && is_reachable(dc.effective_health()))
-    {
+    for dc in status.datacenters.iter().filter(|dc| !dc.own && is_steadily_reachable(dc)) {
         let failed = status.reports_of_others(&dc.name).filter(|(from, cell)| {
-            is_reachable(status.health(from))
+            status
+                .datacenters
+                .iter()
+                .any(|other| other.name == *from && is_steadily_reachable(other))
                 && matches!(cell.health.known(), Some(Health::Lost | Health::OneWay))
         });
         links.extend(failed.map(|(from, _)| (from.min(&dc.name), from.max(&dc.name))));
@@ -182,6 +187,13 @@ fn remote_links(situation: &Situation<'_>) -> Vec<Advice> {
         action: html! { b { "Check the network between " (one) " and " (other) " (UDP port 8302)." } },
     });
     advice.collect()
+}
+
+/// Returns false for a datacenter that has only just returned, or that is about to be marked as lost.
+fn is_steadily_reachable(dc: &DatacenterStatus) -> bool {
+    let (up, _) = dc.servers_up();
+    let is_recent = dc.held_seconds.is_some_and(|seconds| seconds < AGREEMENT_SECONDS);
+    is_reachable(dc.effective_health()) && up > 0 && !is_recent
 }
 
 fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> {
@@ -418,7 +430,7 @@ mod tests {
 
     fn datacenter(name: &str, health: &str) -> Value {
         json!({
-            "Name": name, "Own": name == "dc1", "Health": health, "HeldSeconds": 7.4, "Evidence": "1 of 2 servers down",
+            "Name": name, "Own": name == "dc1", "Health": health, "HeldSeconds": 74.0, "Evidence": "1 of 2 servers down",
             "Servers": [
                 { "Name": format!("{name}-a"), "Status": "alive", "Path": "up" },
                 { "Name": format!("{name}-b"), "Status": "failed", "Path": if health == "healthy" { "up" } else { "down" } },
@@ -543,6 +555,22 @@ mod tests {
         let matrix = json!([{ "From": "dc3", "Current": true, "To": [{ "Datacenter": "dc2", "Health": "lost" }] }]);
         let status = status(&[("dc2", "healthy"), ("dc3", "healthy")], &matrix);
         assert_eq!(titles(&status), ["The link between dc2 and dc3 has failed"]);
+    }
+
+    #[test]
+    fn a_datacenter_that_is_just_stopping_or_returning_has_no_failed_link() {
+        let matrix = json!([{ "From": "dc3", "Current": true, "To": [{ "Datacenter": "dc2", "Health": "lost" }] }]);
+        let others = [("dc2", "healthy"), ("dc3", "healthy")];
+
+        let mut returning = status(&others, &matrix);
+        returning.datacenters[1].held_seconds = Some(2.0);
+        assert!(titles(&returning).is_empty());
+
+        let mut stopping = status(&others, &matrix);
+        for server in &mut stopping.datacenters[1].servers {
+            server.path = "down".to_owned();
+        }
+        assert!(titles(&stopping).is_empty());
     }
 
     #[test]

@@ -346,6 +346,10 @@ pub struct PendingReturn {
     /// The datacenters that lookups have left, and that have too few healthy instances.
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
     pub incomplete: Vec<Datacenter>,
+    /// Whether the target has recovered, and the return waits for `causeway failover return`. Servers of version 0.4 and
+    /// earlier do not report this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_operator: bool,
 }
 
 /// The shares of one service for the callers in one datacenter.

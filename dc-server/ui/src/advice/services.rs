@@ -30,7 +30,7 @@ enum Cause {
     Connection,
     /// The policy has `Return = "manual"`, and nobody has permitted the return.
     ManualReturn,
-    /// The lookups move back by themselves.
+    /// Any other delay of the return. With servers of version 0.4 and earlier, also a manual return.
     Waiting,
 }
 
@@ -102,10 +102,9 @@ fn causes<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(Cause,
     causes
 }
 
-/// The forecast only says this in the text that the server's `forecast/pending_return.rs` writes.
 fn waits_for_operator(lookups: Lookups<'_>) -> bool {
     let pending = lookups.caller.answers.pending_return.as_ref();
-    pending.is_some_and(|pending| pending.text.contains("when an operator runs"))
+    pending.is_some_and(|pending| pending.needs_operator)
 }
 
 impl Group<'_> {
@@ -269,7 +268,7 @@ impl Group<'_> {
                     b { "If " (dc) " is ready for the traffic, let the lookups move back." }
                     " The failover policy asks for a manual return, so waiting does not help."
                 },
-                Cause::Waiting => { b { "Wait." } " Lookups move back by themselves." },
+                Cause::Waiting => b { "Wait, unless the details below ask for an action." },
             }
             @for Lookups { service, caller } in self.by_service().take(shown) {
                 @if self.cause == Cause::ManualReturn {

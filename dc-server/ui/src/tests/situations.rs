@@ -365,15 +365,15 @@ async fn a_rejected_certificate_comes_before_the_unconfirmed_instances_that_it_c
     assert_eq!(effect.traffic, ["Lookups of web from dc1 go to unconfirmed instances in dc2."]);
 }
 
-fn waiting(text: &str) -> FakeApi {
+fn waiting(pending_return: Value) -> FakeApi {
     let mut caller = divided("waiting");
-    caller["PendingReturn"] = json!({ "Text": text });
+    caller["PendingReturn"] = pending_return;
     federation("healthy", &caller)
 }
 
 #[tokio::test]
 async fn a_manual_return_is_a_warning_with_a_complete_command() {
-    let api = waiting("lookups move back when an operator runs causeway failover return");
+    let api = waiting(json!({ "NeedsOperator": true }));
     let summary = summarize(&api).await;
     assert_eq!(summary.state, State::Warning);
     assert!(summary.headline.contains("wait for an operator"), "{summary:?}");
@@ -382,9 +382,10 @@ async fn a_manual_return_is_a_warning_with_a_complete_command() {
 
 #[tokio::test]
 async fn the_hold_down_time_needs_no_command() {
-    let summary = summarize(&waiting("lookups move back after the hold-down time")).await;
+    let api = waiting(json!({ "Text": "lookups move back after the hold-down time" }));
+    let summary = summarize(&api).await;
     assert_eq!(summary.state, State::Planned);
-    assert_eq!(summary.problems[0].action[0], "Wait. Lookups move back by themselves.");
+    assert_eq!(summary.problems[0].action[0], "Wait, unless the details below ask for an action.");
 }
 
 #[tokio::test]

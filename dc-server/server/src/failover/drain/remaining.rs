@@ -314,7 +314,7 @@ mod tests {
         assert!(caller.lookups.is_empty(), "the queries go where their whole services go");
         for row in caller.services.iter_mut().filter(|row| incomplete.contains(&&*row.service)) {
             row.answers.pending_return =
-                Some(PendingReturn { text: String::new(), incomplete: vec![dc(2)] });
+                Some(PendingReturn { incomplete: vec![dc(2)], ..PendingReturn::default() });
         }
 
         let report = report(&[dc(2)], 2.0, &[caller], &AvailableWeights::new(), Vec::new());
@@ -337,7 +337,7 @@ mod tests {
         federation.register(2, "web", "a", 1, 3);
         let mut caller = forecast(&federation.views()[1], None, &[], &[dc(2)]).unwrap();
         caller.services[0].answers.pending_return =
-            Some(PendingReturn { text: String::new(), incomplete: vec![dc(2)] });
+            Some(PendingReturn { incomplete: vec![dc(2)], ..PendingReturn::default() });
         let report = report(&[dc(2)], 2.0, &[caller], &AvailableWeights::new(), Vec::new());
         let all = DatacenterDrain::new(dc(2));
         let obstacle = instances_obstacle(&all, &report);

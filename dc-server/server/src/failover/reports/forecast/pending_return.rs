@@ -40,6 +40,7 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
     let lacks_evidence = status.evidence == Evidence::Awaited
         || (status.evidence == Evidence::Missing && complete.is_empty());
 
+    let mut needs_operator = false;
     let text = if lacks_evidence {
         format!("lookups move back when the instances in {dc} are confirmed")
     } else if !status.reachable {
@@ -57,10 +58,15 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
         format!("lookups move back when {dc} is healthy")
     } else if present.instances <= present.stored {
         format!("lookups move back when {dc} has more healthy instances")
-    } else if needs_permission(policy, stored) && decision.moved == 0 && status.drained == 0 {
-        format!(
-            "{dc} answers because no other datacenter may; the wait ends when an operator runs causeway failover return"
-        )
+    } else if needs_permission(policy, stored) {
+        needs_operator = true;
+        if decision.moved == 0 && status.drained == 0 {
+            format!(
+                "{dc} answers because no other datacenter may; the wait ends when an operator runs causeway failover return"
+            )
+        } else {
+            "lookups move back when an operator runs causeway failover return".to_owned()
+        }
     } else {
         delay(policy, status, stored)
     };
@@ -68,6 +74,7 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
     Some(PendingReturn {
         text,
         incomplete: incomplete.into_iter().map(datacenter).cloned().collect(),
+        needs_operator,
     })
 }
 
@@ -105,12 +112,9 @@ fn shortage(
     format!("lookups move back when {dc} has {required} healthy instances (now {healthy})")
 }
 
-/// Describes what still delays the return to a target that has recovered: an operator, a drain, the steps or
-/// the hold-down time.
+/// Describes what still delays the return to a target that has recovered: a drain, the steps or the hold-down time.
 fn delay(policy: &FailoverPolicy, status: &TargetStatus, stored: &StoredCeiling) -> String {
-    if needs_permission(policy, stored) {
-        "lookups move back when an operator runs causeway failover return".to_owned()
-    } else if stored.phase == ReturnPhase::Rising && status.drained == 100 {
+    if stored.phase == ReturnPhase::Rising && status.drained == 100 {
         "lookups move back when the drain ends".to_owned()
     } else if stored.phase == ReturnPhase::Rising {
         format!("{} % of the lookups have moved back", stored.percent)

@@ -6,6 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::OpenEnum;
 
+/// Parts of the messages of the transport's `ConnectError::PeerRejected` and `ConnectError::RejectedByPeer`. A test of the
+/// server (`federation/status/tests.rs`) compares them with these errors.
+const CERTIFICATE_ERRORS: [&str; 2] =
+    ["rejected the certificate", "rejected this node's certificate"];
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Status"))]
 #[serde(default, rename_all = "PascalCase")]
@@ -286,6 +291,12 @@ impl DatacenterStatus {
             }
             _ => &self.health,
         }
+    }
+
+    /// Returns whether a server is unreachable because one side rejects the certificate of the other. This has to search
+    /// the evidence, because the servers that monitor a datacenter only send each other the text of their errors.
+    pub fn has_certificate_error(&self) -> bool {
+        CERTIFICATE_ERRORS.into_iter().any(|error| self.evidence.contains(error))
     }
 
     pub fn failed_servers(&self) -> impl Iterator<Item = &ServerStatus> {

@@ -22,10 +22,6 @@ const DESCRIBED_MAX: usize = 2;
 /// Datacenters notice the return of another one at different times. For this long, their disagreement is no failed link.
 const AGREEMENT_SECONDS: f64 = 10.0;
 
-/// How the evidence quotes `ConnectError::PeerRejected` and `ConnectError::RejectedByPeer` of the transport.
-const CERTIFICATE_ERRORS: [&str; 2] =
-    ["rejected the certificate", "rejected this node's certificate"];
-
 /// The most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Problem {
@@ -199,7 +195,7 @@ fn is_steadily_reachable(dc: &DatacenterStatus) -> bool {
 fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> {
     Some(match dc.effective_health().known() {
         Some(Health::Healthy | Health::Left) => return None,
-        Some(Health::Lost | Health::OneWay) if has_certificate_error(dc) => Problem::Certificate,
+        Some(Health::Lost | Health::OneWay) if dc.has_certificate_error() => Problem::Certificate,
         Some(Health::Lost) if is_isolated(status) => Problem::Isolated,
         Some(Health::Lost) if !reached_by(status, dc).is_empty() => Problem::NoDirectPath,
         Some(Health::Lost) => Problem::Lost,
@@ -216,10 +212,6 @@ fn problem(status: &FederationStatus, dc: &DatacenterStatus) -> Option<Problem> 
         Some(Health::Unseen) => Problem::Unseen,
         Some(Health::Unknown) | None => Problem::Other,
     })
-}
-
-fn has_certificate_error(dc: &DatacenterStatus) -> bool {
-    CERTIFICATE_ERRORS.into_iter().any(|error| dc.evidence.contains(error))
 }
 
 fn has_failed_path(dc: &DatacenterStatus) -> bool {

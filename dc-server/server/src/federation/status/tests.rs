@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use expect_test::expect;
 use topology::{NodeId, NodeRole, member::CLUSTER_TAG};
+use transport::error::ConnectError;
 use wan_federation::{
     DatacenterHealth, HealthVerdict, Heartbeat,
     health::matrix::{MatrixCell, MatrixRow, ReportedRow},
@@ -166,4 +167,18 @@ fn a_datacenter_without_a_leader_is_leaderless() {
     let status = serde_json::to_value(overview(&profile(), &home, &report(), &mirrored())).unwrap();
     assert_eq!(status["Datacenters"][0]["Health"], "leaderless");
     assert_eq!(status["Datacenters"][0]["Evidence"], "a1 knows no leader");
+}
+
+#[test]
+fn a_rejected_certificate_is_recognized_in_the_evidence() {
+    let has_certificate_error = |error: ConnectError| {
+        let status =
+            DatacenterStatus { evidence: error.to_string(), ..DatacenterStatus::default() };
+        status.has_certificate_error()
+    };
+    let addr = profile().addr;
+
+    assert!(has_certificate_error(ConnectError::PeerRejected { addr, reason: "expired".into() }));
+    assert!(has_certificate_error(ConnectError::RejectedByPeer { addr, reason: "expired".into() }));
+    assert!(!has_certificate_error(ConnectError::OtherProtocol { addr }));
 }

@@ -13,7 +13,10 @@ use answers::{
     status::{DatacenterStatus, FederationStatus, Health},
     timeline::Timeline,
 };
-use api::catalog::{CONSUL_SERVICE, CheckStatus, SERF_HEALTH};
+use api::{
+    catalog::{CONSUL_SERVICE, CheckStatus, SERF_HEALTH},
+    rpc::union::DATACENTERS_MAX,
+};
 
 use crate::{
     api::{Api, PageError},
@@ -131,19 +134,22 @@ impl<'a> Situation<'a> {
 
 /// Leaves out the datacenters that would not answer, or whose catalog no leader updates.
 async fn read_servers(api: &Api, status: &FederationStatus) -> Result<Vec<HealthEntry>, PageError> {
-    // With a comma, even a single name is a list, to which no failover policy applies.
-    let list: String = status
+    let names: Vec<&str> = status
         .datacenters
         .iter()
         .filter(|dc| is_reachable(&dc.health) && dc.health != Health::Leaderless)
-        .flat_map(|dc| [dc.name.as_str(), ","])
+        .map(|dc| dc.name.as_str())
         .collect();
-    if list.is_empty() {
-        return Ok(Vec::new());
-    }
 
-    let url = Url::new("/v1/health/service").name(CONSUL_SERVICE);
-    api.poll(url.with("dc", &list).with("stale", "")).await
+    let mut servers = Vec::new();
+    for chunk in names.chunks(DATACENTERS_MAX) {
+        // With a comma, even a single name is a list, to which no failover policy applies.
+        let list = format!("{},", chunk.join(","));
+        let url = Url::new("/v1/health/service").name(CONSUL_SERVICE);
+        let entries: Vec<HealthEntry> = api.poll(url.with("dc", &list).with("stale", "")).await?;
+        servers.extend(entries);
+    }
+    Ok(servers)
 }
 
 fn or_missing<T: Default>(

@@ -85,8 +85,13 @@ fn missing_primary(status: &FederationStatus) -> Option<Advice> {
         affected: html! { p { "Nobody can revoke a token, or change other ACLs and configuration entries." } },
         traffic: html! { "No lookups have moved because of this." },
         action: html! {
-            b { "Unless " (primary) " joins soon, promote another datacenter." } " For " (status.datacenter) ", run "
-            code { "causeway federation promote -force " (status.datacenter) } "."
+            b { "First check whether " (primary) " still runs." }
+            " If it does, the logs of the servers say why they cannot join each other, such as a rejected certificate. Repair \
+             that instead of promoting, which would create a second primary."
+            p {
+                "If " (primary) " is gone, promote another datacenter. For " (status.datacenter) ", run "
+                code { "causeway federation promote -force " (status.datacenter) } "."
+            }
         },
     })
 }

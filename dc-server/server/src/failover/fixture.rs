@@ -10,7 +10,10 @@ use api::{
     prepared_query::PreparedQueryDefinition,
 };
 use serde_json::{Value, json};
-use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, sizes::InstanceFilter};
+use state::{
+    ChangeSet, LogCommand, ReplicatedState, WriteOp, failovers::ServiceFailover,
+    sizes::InstanceFilter,
+};
 use topology::Datacenter;
 use wan_federation::DatacenterHealth;
 
@@ -128,6 +131,12 @@ impl TestFederation {
     ) {
         let marks = (0..nodes).map(|number| (format!("{name}-{tag}-{number}").into(), Some(mark)));
         apply(&mut self.states[dc - 1], &WriteOp::MarkNodes { marks: marks.collect() });
+    }
+
+    /// Stores the failover of a service, as the leader of a datacenter does.
+    pub(super) fn store_failover(&mut self, dc: usize, name: &str, failover: ServiceFailover) {
+        let services = vec![(name.into(), failover)];
+        apply(&mut self.states[dc - 1], &WriteOp::SetFailovers { services });
     }
 
     /// Adds a resolver with this `Failover` section to all datacenters.

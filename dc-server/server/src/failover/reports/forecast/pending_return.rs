@@ -127,3 +127,38 @@ fn delay(policy: &FailoverPolicy, status: &TargetStatus, stored: &StoredCeiling)
         "lookups move back after the hold-down time".to_owned()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use api::failover_policy::ReturnMode;
+    use serde_json::json;
+    use state::failovers::ServiceFailover;
+
+    use super::*;
+    use crate::failover::{fixture::TestFederation, reports::forecast::forecast};
+
+    #[test]
+    fn only_a_manual_return_to_a_recovered_target_needs_an_operator() {
+        for (returns, phase, passing, expected) in [
+            (ReturnMode::Manual, ReturnPhase::Waiting, 2, true),
+            (ReturnMode::Manual, ReturnPhase::Waiting, 0, false),
+            (ReturnMode::Manual, ReturnPhase::Permitted, 2, false),
+            (ReturnMode::Auto, ReturnPhase::Waiting, 2, false),
+        ] {
+            let mut federation = TestFederation::new(2);
+            federation.policy = Some(FailoverPolicy { returns, ..FailoverPolicy::default() });
+            federation.register(1, "web", "v1", passing, 2 - passing);
+            federation.register(2, "web", "v1", 2, 0);
+            let ceilings =
+                vec![StoredCeiling { target: "web in dc1".into(), phase, ..Default::default() }];
+            let failover =
+                ServiceFailover { ceilings, target: "web in dc2".into(), ..Default::default() };
+            federation.store_failover(1, "web", failover);
+
+            let answer = json!(forecast(&federation.views()[0], None, &[], &[]).unwrap());
+            let pending = &answer["Services"][0]["PendingReturn"];
+            assert!(pending.is_object(), "{answer}");
+            assert_eq!(pending["NeedsOperator"].as_bool().unwrap_or(false), expected, "{pending}");
+        }
+    }
+}

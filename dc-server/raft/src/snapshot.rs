@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use state::{ReplicatedState, snapshot::SnapshotEncoder};
+use topology::Datacenter;
 
 pub use store::{CHUNK_LEN, SnapshotError, SnapshotStore};
 
@@ -40,10 +41,10 @@ impl Raft {
     /// index. An archive is a snapshot that users save, and can restore in any datacenter. It omits
     /// recent requests, gossip keys, lock delays and a snapshot that is being uploaded, but
     /// contains all ACL tokens.
-    pub fn archive(&self) -> (SnapshotEncoder, u64) {
+    pub fn archive(&self, datacenter: Datacenter) -> (SnapshotEncoder, u64) {
         let (state, meta) = self.archived();
         let index = state.applied();
-        (SnapshotEncoder::new(state, meta), index)
+        (SnapshotEncoder::with_datacenter(state, meta, Some(datacenter)), index)
     }
 
     /// Returns the state of [`Raft::archive`] with its metadata, for a snapshot in another format.

@@ -22,6 +22,7 @@ mod encode;
 use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
+use topology::Datacenter;
 use uuid::Uuid;
 
 pub use decode::SnapshotDecoder;
@@ -82,6 +83,8 @@ pub struct SnapshotHeader<M> {
     acl: AclIndexes,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sessions_index: Option<NonZeroU64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    datacenter: Option<Datacenter>,
 }
 
 /// What the commands of [`CommandGroup::Maintenance`](crate::command::support::CommandGroup)
@@ -104,6 +107,11 @@ pub struct MaintenanceFrame {
 impl<M> SnapshotHeader<M> {
     pub fn meta(&self) -> &M {
         &self.meta
+    }
+
+    /// Returns where a user has saved the snapshot; `None` for the snapshots of Raft, and of versions before 0.5.
+    pub fn datacenter(&self) -> Option<&Datacenter> {
+        self.datacenter.as_ref()
     }
 }
 

@@ -16,6 +16,9 @@ use client::exchange::RequestBody;
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use serde::de::IgnoredAny;
+use state::consul_snapshot::RecordKind;
+use topology::Datacenter;
 
 use super::{
     consul,
@@ -56,12 +59,23 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
     ..CliCommand::for_datacenter(run)
 };
 
+struct VerifiedFile {
+    len: u64,
+    /// Where the snapshot was saved, if the file says so.
+    datacenter: Option<Datacenter>,
+}
+
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let path = call.working_dir.join(PathBuf::from(call.required_argument("FILE")?));
-    let len = verify(&path)?;
+    let VerifiedFile { len, datacenter } = verify(&path)?;
     let file = File::open(&path).map_err(|error| open_error(&path, &error))?;
     // Servers before version 0.4 take every compressed file for a snapshot of Consul.
     let content = reader::content(file, &path)?;
+
+    let target = target_datacenter(call);
+    if let Some(warning) = target.and_then(|target| warn_of_origin(datacenter.as_ref(), &target)) {
+        writeln!(call.io.err, "{warning}")?;
+    }
 
     let is_dry_run = call.args.is_set("dry-run");
     let route = if is_dry_run { "/v1/snapshot/dry-run" } else { "/v1/snapshot" };
@@ -85,6 +99,31 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         Some(changes) if is_dry_run => call.print(describe_changes(&changes, "would be")),
         Some(changes) => Ok(writeln!(call.io.err, "{}", describe_changes(&changes, "were"))?),
         None => Ok(()),
+    }
+}
+
+/// Returns the datacenter whose state is replaced; `None` if no server answers, which the restore then reports.
+fn target_datacenter(call: &Invocation<'_>) -> Option<String> {
+    if let Some(name) = call.args.text("datacenter") {
+        return Some(name.to_owned());
+    }
+    // This list needs no permission, and begins with the datacenter of the agent.
+    let response = call.client().ok()?.get("/v1/catalog/datacenters", &[]).ok()?;
+    let names: Vec<String> = response.json().ok()?;
+    names.into_iter().next()
+}
+
+/// Returns `None` if the snapshot was saved in the target datacenter.
+fn warn_of_origin(origin: Option<&Datacenter>, target: &str) -> Option<String> {
+    match origin {
+        Some(origin) if origin.as_str().eq_ignore_ascii_case(target) => None,
+        Some(origin) => Some(format!(
+            "Warning: this snapshot was saved in {origin}, not in {target}. Restoring it replaces the data of {target}\n\
+             with the data of {origin}. To restore {origin} instead, use -datacenter={origin}."
+        )),
+        None => Some(format!(
+            "Note: this snapshot does not name its datacenter. Restoring it replaces the data of {target}."
+        )),
     }
 }
 
@@ -132,15 +171,26 @@ fn describe_changes(changes: &GlobalChanges, tense: &str) -> String {
     }
 }
 
-/// Verifies a file, and returns its size.
-fn verify(path: &Path) -> anyhow::Result<u64> {
+fn verify(path: &Path) -> anyhow::Result<VerifiedFile> {
+    let mut datacenter: Option<Datacenter> = None;
     if let Some(file) = consul::open(path)? {
-        consul::inspect(&file, path, |_| {})?;
-        return Ok(file.metadata()?.len());
+        consul::inspect(&file, path, |record| {
+            if datacenter.is_none() && record.kind == RecordKind::REGISTER {
+                datacenter =
+                    record.to_json()["Datacenter"].as_str().and_then(|name| name.parse().ok());
+            }
+        })?;
+        return Ok(VerifiedFile { len: file.metadata()?.len(), datacenter });
     }
+
     let mut snapshot = SnapshotReader::open(path)?;
-    while snapshot.next_frame()?.is_some() {}
-    Ok(snapshot.bytes_read())
+    while let Some(frame) = snapshot.next_frame()? {
+        // The servers decide whether they can decode the snapshot: they may have a later version.
+        if let Ok(Some(header)) = frame.header::<IgnoredAny>() {
+            datacenter = header.datacenter().cloned();
+        }
+    }
+    Ok(VerifiedFile { len: snapshot.bytes_read(), datacenter })
 }
 
 /// Describes which records of Consul were restored.
@@ -167,4 +217,28 @@ fn body(file: Content) -> RequestBody {
         Ok((len > 0).then(|| (Frame::data(Bytes::from(chunk)), file)))
     });
     StreamBody::new(chunks).boxed_unsync()
+}
+
+#[cfg(test)]
+mod tests {
+    use state::{ReplicatedState, snapshot::SnapshotEncoder};
+
+    use super::*;
+
+    fn warning(saved_in: Option<&str>, target: &str) -> Option<String> {
+        let origin = saved_in.map(|name| name.parse().unwrap());
+        let mut encoder = SnapshotEncoder::with_datacenter(ReplicatedState::default(), (), origin);
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        while let Some(chunk) = encoder.next_chunk().unwrap() {
+            file.write_all(&chunk).unwrap();
+        }
+        warn_of_origin(verify(file.path()).unwrap().datacenter.as_ref(), target)
+    }
+
+    #[test]
+    fn only_a_snapshot_of_the_same_datacenter_has_no_warning() {
+        assert_eq!(warning(Some("dc1"), "dc1"), None);
+        assert!(warning(Some("dc2"), "dc1").unwrap().contains("saved in dc2, not in dc1"));
+        assert!(warning(None, "dc1").unwrap().contains("does not name its datacenter"));
+    }
 }

@@ -34,7 +34,7 @@ async fn the_parts_of_a_restored_snapshot_are_removed_from_the_log() {
     let leader = cluster.bootstrap().await;
     let raft = cluster.raft(leader);
     raft.write(set(1)).await.unwrap();
-    let (mut archive, _) = raft.archive();
+    let (mut archive, _) = raft.archive("dc1".parse().unwrap());
     let id = Uuid::from_u128(7);
     let mut parts = 0;
     while let Some(data) = archive.next_chunk().unwrap() {

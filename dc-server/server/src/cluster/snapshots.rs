@@ -67,7 +67,7 @@ impl Snapshots {
         match snapshot {
             SnapshotRequest::Begin => {
                 self.context.confirm_unless_stale(request).await?;
-                let (encoder, index) = self.context.raft.archive();
+                let (encoder, index) = self.context.raft.archive(self.context.home.clone());
                 info!(index, "saving a snapshot");
                 self.begin_save(request, SnapshotSource::Encoder(encoder.into()), index, None)
             }

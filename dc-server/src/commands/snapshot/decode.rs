@@ -39,7 +39,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         return printed;
     }
     let mut snapshot = SnapshotReader::open(&path)?;
-    // Snapshots do not contain the name of the datacenter.
+    // The records do not contain the name of the datacenter.
     let queries = QueryEngine::for_mirror(Datacenter::new("unknown")?);
     while let Some((frame, content)) = snapshot.next_content()? {
         let header = metadata(&frame)?.map(|meta| ("SnapshotHeader", json!(meta)));

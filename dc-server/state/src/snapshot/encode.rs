@@ -5,6 +5,7 @@ use std::{collections::VecDeque, num::NonZeroU64};
 use bytes::Bytes;
 use primitives::msgpack;
 use serde::Serialize;
+use topology::Datacenter;
 
 use super::{
     END, FRAME_HEAD_LEN, FrameTotals, HEADER, MAGIC, SnapshotHeader, checksum,
@@ -27,6 +28,15 @@ pub struct SnapshotEncoder {
 impl SnapshotEncoder {
     /// `meta` is the metadata of Raft.
     pub fn new(state: ReplicatedState, meta: impl Serialize) -> Self {
+        Self::with_datacenter(state, meta, None)
+    }
+
+    /// Also names the datacenter of the state, so that a restore in another datacenter can warn.
+    pub fn with_datacenter(
+        state: ReplicatedState,
+        meta: impl Serialize,
+        datacenter: Option<Datacenter>,
+    ) -> Self {
         let header = SnapshotHeader {
             meta,
             applied: state.applied,
@@ -42,6 +52,7 @@ impl SnapshotEncoder {
             queries_index: state.queries.index(),
             acl: state.acl.indexes(),
             sessions_index: NonZeroU64::new(state.sessions.index()),
+            datacenter,
         };
         let header = Some(msgpack::encode(&header));
         let sections = Some(sections::writers().into());

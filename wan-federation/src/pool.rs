@@ -207,6 +207,12 @@ impl WanPool {
         true
     }
 
+    /// Returns why the server at an address has recently rejected this server from the pool.
+    pub(crate) fn exclusion_by(&self, addr: SocketAddr) -> Option<String> {
+        let exclusion = self.exclusions.get(&addr)?;
+        (self.start.elapsed() < exclusion.seen + EXCLUSION_TTL).then(|| exclusion.why.clone())
+    }
+
     /// Records that a datacenter accepts requests of this one.
     pub(crate) fn record_acceptance(&mut self, dc: &Datacenter) {
         let by_addr = &self.by_addr;

@@ -70,6 +70,7 @@ pub(crate) fn advise(medium: Medium<'_>, situation: &Situation<'_>) -> Vec<Advic
         .iter()
         .filter(|drain| !datacenters::is_switched_off(situation, &drain.datacenter));
     all.extend(drains.map(|drain| drains::advise(situation, drain)));
+    all.extend(servers::two_voters(situation));
     all.sort_by_key(|advice| advice.severity);
     all
 }

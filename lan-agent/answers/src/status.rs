@@ -32,6 +32,9 @@ pub struct FederationStatus {
     /// Datacenters with a drain that has not ended.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub in_drain: Vec<String>,
+    /// Addresses in `retry_join_wan` that the answering server cannot join.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failed_joins: Vec<FailedJoin>,
 }
 
 /// The primary datacenter, as the answering datacenter knows it.
@@ -201,6 +204,14 @@ pub struct RefusedServer {
     pub time_ms: u64,
 }
 
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct FailedJoin {
+    pub address: String,
+    pub reason: String,
+}
+
 primitives::named_enum! {
     /// The health of a datacenter, as one server sees it.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -264,6 +275,35 @@ impl FederationStatus {
     pub fn missing_primary(&self) -> Option<&str> {
         let primary = &self.primary.as_ref()?.datacenter;
         (*self.health(primary) == Health::Left).then_some(primary)
+    }
+
+    /// Returns a warning against a promotion if the server knows nothing about the primary datacenter, which may
+    /// therefore still run.
+    pub fn promotion_warning(&self) -> Option<String> {
+        let primary = self.unknown_primary()?;
+        Some(format!(
+            "If {primary} still runs, repair the WAN join: a promotion would create a second primary."
+        ))
+    }
+
+    /// Returns a sentence for each failed join if the server has not found the primary datacenter, or any remote one.
+    /// Otherwise the addresses are outdated, or belong to failed servers, which the health of their datacenter covers.
+    pub fn describe_failed_joins(&self) -> Vec<String> {
+        let is_alone = self.datacenters.iter().all(|dc| dc.own) && self.removed.is_empty();
+        if !is_alone && self.unknown_primary().is_none() {
+            return Vec::new();
+        }
+        let describe = |FailedJoin { address, reason }: &FailedJoin| {
+            format!("{} cannot join the WAN pool through {address}: {reason}", self.server)
+        };
+        self.failed_joins.iter().map(describe).collect()
+    }
+
+    /// Returns the missing primary datacenter, unless the server knows that it has left or was removed.
+    fn unknown_primary(&self) -> Option<&str> {
+        let primary = self.missing_primary()?;
+        let is_removed = self.removed.iter().any(|dc| dc.name == primary);
+        (!is_removed && self.position(primary).is_none()).then_some(primary)
     }
 
     pub fn has_local_leader(&self) -> bool {

@@ -192,6 +192,7 @@ impl FederationDriver {
                 self.seeds.resolved(&host, &addrs);
                 self.join(addrs);
             }
+            Message::SeedLookupFailed { host, error } => self.seeds.lookup_failed(&host, &error),
             Message::GatewayResolved { host, addrs } => {
                 self.pool.gateway_resolved(self.start.elapsed(), &host, addrs);
             }
@@ -268,6 +269,10 @@ impl FederationDriver {
             removals: self.state.removals.load_full(),
             refused_servers: refused.collect(),
             rejections: self.pool.rejections(),
+            failed_joins: self.seeds.failures(
+                |addr| self.pool.is_member_or_gateway(addr),
+                |addr| self.pool.exclusion_by(addr).or_else(|| self.paths.failure(addr)),
+            ),
             row_ages: rows
                 .map(|(dc, row)| (dc.clone(), now.saturating_sub(row.received_at)))
                 .collect(),
@@ -410,7 +415,7 @@ async fn look_up_seed(resolver: HostResolver, host: String) -> Option<Message> {
         Ok(addrs) => Some(Message::SeedResolved { host, addrs }),
         Err(error) => {
             warn!(host, %error, "could not resolve a WAN join address");
-            None
+            Some(Message::SeedLookupFailed { host, error: error.to_string() })
         }
     }
 }

@@ -511,3 +511,22 @@ async fn rejected_server_receives_no_requests() {
     tokio::time::timeout(LIVENESS, refused).await.unwrap();
     assert_eq!(servers(&federation), ["b1"]);
 }
+
+#[tokio::test]
+async fn the_report_says_why_a_join_fails() {
+    let other_authority = TestFederation::with(&["a1"]);
+    let addr = other_authority.server("a1").me().addr.to_string();
+    let mut federation = TestFederation::new();
+    federation.start("b1", "127.0.0.1:0".parse().unwrap(), vec![addr.clone()]);
+
+    let reported = async {
+        loop {
+            let report = federation.server("b1").report().await.unwrap();
+            if report.failed_joins.get(&addr).is_some_and(|reason| reason.contains("certificate")) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(LIVENESS, reported).await.unwrap();
+}

@@ -28,6 +28,8 @@ pub struct FederationReport {
     pub refused_servers: Vec<(u64, ClusterConflict)>,
     /// The datacenters whose servers reject this one, with the reasons.
     pub rejections: BTreeMap<Datacenter, String>,
+    /// The configured join addresses that lead to no alive member, with the reasons.
+    pub failed_joins: BTreeMap<String, String>,
     pub matrix: Arc<Matrix>,
     /// The age of each row of the matrix.
     pub row_ages: BTreeMap<Datacenter, Duration>,

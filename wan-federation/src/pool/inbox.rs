@@ -73,6 +73,11 @@ pub(crate) enum Message {
         host: String,
         addrs: Vec<SocketAddr>,
     },
+    /// A join address could not be resolved.
+    SeedLookupFailed {
+        host: String,
+        error: String,
+    },
     /// The addresses of a gateway.
     GatewayResolved {
         host: String,

@@ -6,7 +6,7 @@
 //! the server has joined: the datacenter behind an entry may be started later. An entry at which nothing responds is
 //! reported.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use primitives::backoff::{Backoff, RetryDelays};
 
@@ -37,6 +37,8 @@ struct SeedEntry {
     host: String,
     /// The addresses to which `host` was last resolved; empty before the first lookup.
     addrs: Vec<SocketAddr>,
+    /// Why the last lookup of `host` has failed.
+    lookup_error: Option<String>,
     due: Duration,
     delays: RetryDelays,
     /// When to report that the entry does not respond; `None` before the first attempt, and if it
@@ -55,6 +57,7 @@ impl Seeds {
             .map(|entry| SeedEntry {
                 host: with_port(entry),
                 addrs: Vec::new(),
+                lookup_error: None,
                 due: Duration::ZERO,
                 delays: backoff.delays(),
                 report_at: None,
@@ -111,7 +114,35 @@ impl Seeds {
     pub fn resolved(&mut self, host: &str, addrs: &[SocketAddr]) {
         for entry in self.entries.iter_mut().filter(|entry| entry.host == host) {
             entry.addrs = addrs.to_vec();
+            entry.lookup_error = None;
         }
+    }
+
+    pub fn lookup_failed(&mut self, host: &str, error: &str) {
+        for entry in self.entries.iter_mut().filter(|entry| entry.host == host) {
+            entry.lookup_error = Some(format!("cannot resolve the name: {error}"));
+        }
+    }
+
+    /// Returns the entries that lead to no alive member, with the reasons. `failure` returns why an address
+    /// cannot be joined, or `None` before the first attempt has ended.
+    pub fn failures(
+        &self,
+        alive: impl Fn(SocketAddr) -> bool,
+        failure: impl Fn(SocketAddr) -> Option<String>,
+    ) -> BTreeMap<String, String> {
+        let mut failures = BTreeMap::new();
+        for SeedEntry { host, addrs, lookup_error, .. } in &self.entries {
+            if addrs.iter().any(|addr| alive(*addr)) {
+                continue;
+            }
+            let reason =
+                lookup_error.clone().or_else(|| addrs.iter().find_map(|addr| failure(*addr)));
+            if let Some(reason) = reason {
+                failures.insert(host.clone(), reason);
+            }
+        }
+        failures
     }
 }
 
@@ -183,5 +214,20 @@ mod tests {
             !seeds.overdue(SECOND * *second, |_| *second >= 400).is_empty()
         };
         assert_eq!((0..1000).filter(is_reported).collect::<Vec<_>>(), [15, 315]);
+    }
+
+    #[test]
+    fn an_entry_has_its_latest_failure_until_it_leads_to_a_member() {
+        let host = "10.0.0.1:8302";
+        let rejected = |_| Some("rejected".to_owned());
+        let mut seeds = seeds();
+        assert!(seeds.failures(|_| false, rejected).is_empty());
+
+        seeds.lookup_failed(host, "timed out");
+        assert_eq!(seeds.failures(|_| false, rejected)[host], "cannot resolve the name: timed out");
+
+        seeds.resolved(host, &[host.parse().unwrap()]);
+        assert_eq!(seeds.failures(|_| false, rejected)[host], "rejected");
+        assert!(seeds.failures(|_| true, rejected).is_empty());
     }
 }

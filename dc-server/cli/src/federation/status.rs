@@ -6,6 +6,7 @@ use answers::status::{
     DatacenterStatus, FederationStatus, Health, MatrixRow, PrimaryDatacenter, RefusedServer, Route,
     Routes,
 };
+use host::log::escape::escape;
 use serde_json::json;
 
 use super::{describe_left_behind, drain, left_behind};
@@ -67,6 +68,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     if let Some(primary) = &status.primary {
         call.print(format!("\n{}", describe_primary(primary, &status.datacenter)))?;
+    }
+    for failure in status.describe_failed_joins() {
+        call.print(format!("Warning: {}", escape(&failure)))?;
     }
     if let Some(warning) = warn_of_missing_primary(&status) {
         call.print(warning)?;
@@ -152,9 +156,13 @@ fn describe_primary(primary: &PrimaryDatacenter, home: &str) -> String {
 /// Returns `None` while the primary datacenter is a member of the federation.
 pub(super) fn warn_of_missing_primary(status: &FederationStatus) -> Option<String> {
     let primary = status.missing_primary()?;
+    let advice = match status.promotion_warning() {
+        Some(warning) => format!("{warning}\nOnly if {primary} is permanently lost"),
+        None => format!("Unless {primary} joins soon"),
+    };
     Some(format!(
         "Warning: the primary datacenter {primary} is not in the federation. Nobody can revoke a token, or change other\n\
-         ACLs and configuration entries. Unless {primary} joins soon, run: causeway federation promote -force {}",
+         ACLs and configuration entries. {advice}, run: causeway federation promote -force {}",
         status.datacenter
     ))
 }

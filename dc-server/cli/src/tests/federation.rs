@@ -2,7 +2,7 @@
 
 use expect_test::expect;
 
-use super::{assert_exchange, assert_output};
+use super::{agent, assert_exchange, assert_output, run_cli};
 
 const STATUS: &str = r#"{"Datacenter":"dc1","Server":"a1","Datacenters":[
     {"Name":"dc1","Own":true,"Health":"healthy","Evidence":"a1 leads","RTTMillis":null,"Leader":"a1","Servers":[
@@ -500,4 +500,18 @@ fn return_waits_until_all_lookups_have_moved_back() {
             dc2: returned, 0 % of its lookups are answered by other datacenters
             = 0"#]],
     );
+}
+
+#[test]
+fn status_names_a_failed_join_and_warns_against_a_promotion() {
+    let status = r#"{"Datacenter":"dc2","Server":"b1","Primary":{"Datacenter":"dc1"},
+        "FailedJoins":[{"Address":"10.0.0.1:8302","Reason":"timed out"}]}"#;
+    let (addr, _) = agent(&[(200, status)]);
+    let output = run_cli(&["federation", "status", "-http-addr", &addr.to_string()], &[], "");
+    for text in [
+        "Warning: b1 cannot join the WAN pool through 10.0.0.1:8302: timed out\n",
+        "a promotion would create a second primary.\nOnly if dc1 is permanently lost, run",
+    ] {
+        assert!(output.out.contains(text), "{}", output.out);
+    }
 }

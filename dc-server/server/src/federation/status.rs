@@ -8,7 +8,7 @@ use std::{
 use answers::{
     OpenEnum,
     status::{
-        DatacenterStatus, FederationStatus, Health, MatrixCell, MatrixRow, Observer,
+        DatacenterStatus, FailedJoin, FederationStatus, Health, MatrixCell, MatrixRow, Observer,
         PrimaryDatacenter, RefusedServer, RemovedDatacenter, Route, Routes, ServerStatus,
         SiteStatus,
     },
@@ -88,6 +88,7 @@ pub fn overview(
         removed: removed(report),
         refused: report.refused_servers.iter().map(refused).collect(),
         in_drain: home.in_drain.iter().map(Datacenter::to_string).collect(),
+        failed_joins: report.failed_joins.iter().map(failed_join).collect(),
     }
 }
 
@@ -264,6 +265,10 @@ fn refused((time_ms, conflict): &(u64, ClusterConflict)) -> RefusedServer {
         reason: conflict.to_string(),
         time_ms: *time_ms,
     }
+}
+
+fn failed_join((address, reason): (&String, &String)) -> FailedJoin {
+    FailedJoin { address: address.clone(), reason: reason.clone() }
 }
 
 fn rows(report: &FederationReport) -> Vec<MatrixRow> {

@@ -73,27 +73,58 @@ pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
     }
     let advice = problems.iter().map(|(problem, all)| describe(situation, *problem, all));
     let failed = status.datacenters.iter().filter_map(|dc| servers::advise(situation, dc));
-    advice.chain(failed).chain(missing_primary(status)).chain(remote_links(situation)).collect()
+    let membership = missing_primary(status).or_else(|| failed_join(status));
+    advice.chain(failed).chain(membership).chain(remote_links(situation)).collect()
 }
 
 fn missing_primary(status: &FederationStatus) -> Option<Advice> {
     let primary = status.missing_primary()?;
+    let failures = status.describe_failed_joins();
+    let title = if failures.is_empty() {
+        "The federation has no primary datacenter".to_owned()
+    } else {
+        format!("{} cannot join the primary datacenter {primary}", status.datacenter)
+    };
     Some(Advice {
         severity: Severity::Critical,
-        title: "The federation has no primary datacenter".to_owned(),
-        evidence: html! { p { (primary) " is the primary datacenter, but it was removed, has left, or has not joined." } },
-        affected: html! { p { "Nobody can revoke a token, or change other ACLs and configuration entries." } },
+        title,
+        evidence: html! {
+            @for failure in &failures { p { (failure) } }
+            @if failures.is_empty() { p { (primary) " is the primary datacenter, but it was removed, has left, or has not joined." } }
+        },
+        affected: html! { p { "Nobody in " (status.datacenter) " can revoke a token, or change other ACLs and configuration entries." } },
         traffic: html! { "No lookups have moved because of this." },
         action: html! {
-            b { "First check whether " (primary) " still runs." }
-            " If it does, the logs of the servers say why they cannot join each other, such as a rejected certificate. Repair \
-             that instead of promoting, which would create a second primary."
+            @if let Some(warning) = status.promotion_warning() { b { (warning) } " " (diagnose_join()) }
+            @else { b { "First check whether " (primary) " will rejoin." } }
             p {
-                "If " (primary) " is gone, promote another datacenter. For " (status.datacenter) ", run "
+                "Only if " (primary) " is permanently lost, promote another datacenter. For " (status.datacenter) ", run "
                 code { "causeway federation promote -force " (status.datacenter) } "."
             }
         },
     })
+}
+
+/// Returns the advice for a datacenter that is its own primary, and has not found the other datacenters.
+fn failed_join(status: &FederationStatus) -> Option<Advice> {
+    let failures = status.describe_failed_joins();
+    if failures.is_empty() {
+        return None;
+    }
+    Some(Advice {
+        severity: Severity::Warning,
+        title: format!("{} has not joined another datacenter", status.datacenter),
+        evidence: html! { @for failure in &failures { p { (failure) } } },
+        affected: html! { "Requests to other datacenters fail, and lookups cannot fail over." },
+        traffic: html! { "No lookups have moved because of this." },
+        action: html! {
+            b { "Repair the WAN join, or remove outdated addresses from " code { "retry_join_wan" } "." } " " (diagnose_join())
+        },
+    })
+}
+
+fn diagnose_join() -> Markup {
+    html! { code { "causeway federation diagnose ADDRESS" } " tests the path to a server and its certificate." }
 }
 
 /// Tells whether a datacenter was lost after the last step of its drain. The advice for the loss then covers the drain.

@@ -1,4 +1,4 @@
-//! Advice for failed servers in a datacenter that still has a leader.
+//! Advice for failed or missing servers in a datacenter that still has a leader.
 //!
 //! Autopilot soon removes a failed server from the Raft peers, and the status of the federation then calls the
 //! datacenter healthy. The advice continues until the server returns or leaves, because the datacenter still
@@ -8,7 +8,10 @@ use answers::status::{DatacenterStatus, Health};
 use maud::html;
 
 use super::{Advice, Severity, traffic_from, witnesses};
-use crate::{situation::Situation, wording::shell_word};
+use crate::{
+    situation::Situation,
+    wording::{name_or_count, shell_word},
+};
 
 pub(super) fn advise(situation: &Situation<'_>, dc: &DatacenterStatus) -> Option<Advice> {
     let is_partial = *dc.effective_health() == Health::Partial;
@@ -46,14 +49,44 @@ pub(super) fn advise(situation: &Situation<'_>, dc: &DatacenterStatus) -> Option
     })
 }
 
-/// The status only lists the voters of a datacenter with sites. Without sites, every present server counts as a voter.
+/// Warns of datacenters with two voters, which both have to run. A single server is a deliberate choice, but two are
+/// usually what remains of three.
+pub(super) fn two_voters(situation: &Situation<'_>) -> Option<Advice> {
+    let datacenters = situation.status.datacenters.iter().filter(|dc| {
+        let has_other_advice = *dc.effective_health() != Health::Healthy
+            || dc.site_problem.is_some()
+            || !situation.removed_servers(dc).is_empty();
+        !has_other_advice && count_voters(dc) == (2, 2)
+    });
+    let names = Vec::from_iter(datacenters.map(|dc| dc.name.as_str()));
+    if names.is_empty() {
+        return None;
+    }
+
+    let subject = name_or_count(names.iter().copied(), "datacenter");
+    Some(Advice {
+        severity: Severity::Warning,
+        title: format!("{subject} cannot tolerate a server failure"),
+        evidence: html! { "Fewer than three servers vote in " (names.join(", ")) ", so a majority needs every voter." },
+        affected: html! { "Nobody yet, but " b { "one server failure stops writes in its datacenter." } },
+        traffic: html! { "No lookups have moved because of this." },
+        action: html! { b { "Add servers to " (subject) " until three of them vote." } },
+    })
+}
+
 fn has_bare_majority(dc: &DatacenterStatus) -> bool {
-    let (available, voters): (usize, usize) = match &dc.sites {
+    let (available, voters) = count_voters(dc);
+    available == voters / 2 + 1
+}
+
+/// Returns how many voters are available, and how many there are. The status only lists the voters of a datacenter
+/// with sites. Without sites, every present server counts as a voter.
+fn count_voters(dc: &DatacenterStatus) -> (usize, usize) {
+    match &dc.sites {
         Some(sites) => (
             sites.iter().map(|site| site.available).sum(),
             sites.iter().map(|site| site.voters).sum(),
         ),
         None => dc.servers_up(),
-    };
-    available == voters / 2 + 1
+    }
 }

@@ -30,6 +30,9 @@ enum Cause {
     Connection,
     /// The policy has `Return = "manual"`, and nobody has permitted the return.
     ManualReturn,
+    Overload,
+    /// Instances are missing, but the lookups stay because a move would overload the datacenter.
+    AvoidedOverload,
     /// Any other delay of the return. With servers of version 0.4 and earlier, also a manual return.
     Waiting,
 }
@@ -45,7 +48,7 @@ struct Group<'a> {
 pub(super) fn advise(medium: Medium<'_>, situation: &Situation<'_>) -> Vec<Advice> {
     let mut groups = BTreeMap::<(Cause, &str), Vec<Lookups<'_>>>::new();
     for lookups in situation.lookups() {
-        for key in causes(situation, lookups) {
+        for key in causes(situation, lookups).into_iter().chain(overload(lookups)) {
             groups.entry(key).or_default().push(lookups);
         }
     }
@@ -100,6 +103,13 @@ fn causes<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(Cause,
     causes.sort();
     causes.dedup();
     causes
+}
+
+/// An overload has its own advice, because the advice for a drain or a failure does not mention the load.
+fn overload(lookups: Lookups<'_>) -> Option<(Cause, &str)> {
+    let overload = lookups.caller.answers.overload.as_ref()?;
+    let cause = if overload.avoided { Cause::AvoidedOverload } else { Cause::Overload };
+    Some((cause, overload.datacenter.as_str()))
 }
 
 fn waits_for_operator(lookups: Lookups<'_>) -> bool {
@@ -163,6 +173,8 @@ impl Group<'_> {
             Cause::ManualReturn => {
                 format!("Lookups of {services} wait for an operator to move them back to {dc}")
             }
+            Cause::Overload => format!("The instances of {services} in {dc} are overloaded"),
+            Cause::AvoidedOverload => format!("A failover of {services} would overload {dc}"),
             Cause::Waiting => format!("Lookups of {services} have not all moved back to {dc} yet"),
         }
     }
@@ -205,6 +217,9 @@ impl Group<'_> {
                         " from " (caller.datacenter) " have failed over."
                     }
                 },
+                (Cause::Overload, ..) => @if let Some(overload) = &caller.answers.overload {
+                    p { (service) ": " (overload.text) "." }
+                },
                 _ => p { (service) ": " (explanation(&caller.answers)) "." },
             }
         }
@@ -222,6 +237,7 @@ impl Group<'_> {
                 Cause::BlockedPath if !self.has_moved() => {
                     "They do not need " (dc) " now, but a failover to " (dc) " would not work."
                 },
+                Cause::Overload | Cause::AvoidedOverload => "Their requests may be slow or fail, because too few instances serve them.",
                 _ => "They are still served, by the instances below.",
             }
         }
@@ -231,7 +247,10 @@ impl Group<'_> {
     fn details_of(&self, medium: Medium<'_>, service: &str) -> Markup {
         match medium {
             Medium::Page(cx) => {
-                let place = if self.cause == Cause::NoInstance { "*" } else { self.dc };
+                let place = match self.cause {
+                    Cause::NoInstance | Cause::AvoidedOverload => "*",
+                    _ => self.dc,
+                };
                 html! { a href={ (cx.page_of(place, "services").name(service)) "#instances" } { "Instances and checks of " (service) } }
             }
             Medium::Terminal => html! {
@@ -268,6 +287,8 @@ impl Group<'_> {
                     b { "If " (dc) " is ready for the traffic, let the lookups move back." }
                     " The failover policy asks for a manual return, so waiting does not help."
                 },
+                Cause::Overload => b { "Add instances of " (services) " in " (dc) ", or bring the other instances back into use." },
+                Cause::AvoidedOverload => b { "Repair or replace the missing instances of " (services) ", or add instances in " (dc) "." },
                 Cause::Waiting => b { "Wait, unless the details below ask for an action." },
             }
             @for Lookups { service, caller } in self.by_service().take(shown) {

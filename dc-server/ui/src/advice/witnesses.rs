@@ -1,6 +1,6 @@
 //! Since when a datacenter has a problem, and who reports it.
 
-use answers::status::DatacenterStatus;
+use answers::status::{DatacenterStatus, Health};
 use maud::{Markup, html};
 
 use crate::{
@@ -15,6 +15,8 @@ pub(super) fn describe(situation: &Situation<'_>, dc: &DatacenterStatus) -> Mark
         .reports_of_others(&dc.name)
         .partition(|(_, cell)| cell.health == *dc.effective_health());
     let agreeing = agreeing.iter().map(|(from, _)| *from).chain([&*status.datacenter]);
+    let is_one_way =
+        dc.health == Health::OneWay || others.iter().any(|(_, cell)| cell.health == Health::OneWay);
     html! {
         p {
             (name_or_count(agreeing, "datacenter")) " marked " (dc.name) " as " (dc.effective_health().as_str())
@@ -23,6 +25,7 @@ pub(super) fn describe(situation: &Situation<'_>, dc: &DatacenterStatus) -> Mark
             }
             ". Servers that respond: " (up) " of " (all) "."
             @for (from, cell) in others { " " (from) " sees " (dc.name) " as " (cell.health.as_str()) "." }
+            @if is_one_way { " One-way means that packets from " (dc.name) " arrive, but connections to " (dc.name) " fail." }
         }
     }
 }

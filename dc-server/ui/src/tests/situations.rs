@@ -321,6 +321,7 @@ async fn a_failed_server_is_a_problem_after_autopilot_has_removed_it() {
         let risk = format!("Nobody yet, but one more server failure stops writes in {dc}.");
         assert_eq!(problem.affected, [risk]);
         assert!(problem.action[1].contains("`causeway force-leave s3`"), "{problem:?}");
+        assert_eq!(summary.problems.len(), 1);
     }
 
     let api = with_left_server(0, 4, Some("critical"));
@@ -330,7 +331,7 @@ async fn a_failed_server_is_a_problem_after_autopilot_has_removed_it() {
 #[tokio::test]
 async fn a_server_that_has_left_is_no_problem() {
     for check in [None, Some("passing")] {
-        assert_eq!(summarize(&with_left_server(0, 2, check)).await.state, State::Healthy);
+        assert_eq!(summarize(&with_left_server(0, 3, check)).await.state, State::Healthy);
     }
 }
 
@@ -398,4 +399,62 @@ async fn a_single_further_line_is_shown_instead_of_counted() {
     });
     let api = api.with("/v1/federation/failover", json!({ "Services": services }));
     check(&api, "/ui/", &["Lookups of <b>d</b>", "/d#instances"], &["and 1 more"]).await;
+}
+
+#[tokio::test]
+async fn two_remaining_voters_are_a_warning() {
+    for (position, dc) in ["dc1", "dc2"].into_iter().enumerate() {
+        let summary = summarize(&with_left_server(position, 2, None)).await;
+        assert_eq!(summary.state, State::Warning);
+        assert_eq!(summary.headline, format!("{dc} cannot tolerate a server failure"));
+    }
+}
+
+#[tokio::test]
+async fn an_overload_is_shown_whatever_has_moved_the_lookups() {
+    for reason in ["too-few-healthy", "drained", "weights", "waiting"] {
+        let mut caller = divided(reason);
+        caller["Overload"] = json!({ "Datacenter": "dc2", "Text": "3.0 times" });
+        let texts = ["web in dc2 are overloaded", "web: 3.0 times."];
+        check(&federation("healthy", &caller), "/ui/", &texts, &[]).await;
+    }
+}
+
+#[tokio::test]
+async fn lookups_that_stay_to_avoid_an_overload_are_a_warning() {
+    let overload = json!({ "Datacenter": "dc2", "Avoided": true, "Text": "lookups stay" });
+    let caller = json!({ "Reason": "would-overload", "Overload": overload });
+    let summary = summarize(&federation("healthy", &caller)).await;
+    assert_eq!(summary.state, State::Warning);
+    assert_eq!(summary.headline, "A failover of the service web would overload dc2");
+}
+
+#[tokio::test]
+async fn one_way_is_explained_whoever_reports_it() {
+    let text = ["One-way means that packets from dc2 arrive"];
+    check(&federation("one-way", &json!({})), "/ui/", &text, &[]).await;
+
+    let mut api = federation("lost", &json!({}));
+    check(&api, "/ui/", &[], &text).await;
+    let cell = json!({ "Datacenter": "dc2", "Health": "one-way" });
+    let status = api.answers.get_mut("/v1/federation/status").unwrap();
+    status["Matrix"] = json!([{ "From": "dc3", "Current": true, "To": [cell] }]);
+    check(&api, "/ui/", &text, &[]).await;
+}
+
+#[tokio::test]
+async fn a_failed_join_is_named_until_the_server_has_found_the_federation() {
+    let api = |primary: &str, datacenters: usize| {
+        let mut api = federation("healthy", &json!({}));
+        let status = api.answers.get_mut("/v1/federation/status").unwrap();
+        status["Primary"] = json!({ "Datacenter": primary });
+        status["FailedJoins"] = json!([{ "Address": "wan:8302", "Reason": "timed out" }]);
+        status["Datacenters"].as_array_mut().unwrap().truncate(datacenters);
+        api
+    };
+    let cause = "dc1-a cannot join the WAN pool through wan:8302: timed out";
+    check(&api("dc3", 1), "/ui/", &[cause, "second primary"], &["Also:"]).await;
+    check(&api("dc3", 2), "/ui/", &[cause, "second primary"], &[]).await;
+    check(&api("dc1", 1), "/ui/", &[cause], &["promote -force"]).await;
+    check(&api("dc3", 3), "/ui/", &["are healthy</h1>"], &[cause]).await;
 }

@@ -88,6 +88,7 @@ fn report() -> FederationReport {
         removals: Arc::new(vec![removal("dc8", false), removal("dc9", true)]),
         refused_servers: vec![(8, rival())],
         rejections: BTreeMap::new(),
+        failed_joins: BTreeMap::from([("wan.example:8302".to_owned(), "timed out".to_owned())]),
         matrix: Arc::new(Matrix { rows: BTreeMap::from([(dc1.clone(), reported)]) }),
         row_ages: BTreeMap::from([(dc1, Duration::from_secs(3))]),
     }
@@ -139,6 +140,9 @@ fn the_status_contains_all_fields() {
         "TimeMs": 8,
     }]);
     assert_eq!(status["Refused"], refused);
+    let failed_joins =
+        serde_json::json!([{ "Address": "wan.example:8302", "Reason": "timed out" }]);
+    assert_eq!(status["FailedJoins"], failed_joins);
     assert_eq!((&status["Datacenter"], &status["Server"]), (&"dc1".into(), &"a1".into()));
 }
 

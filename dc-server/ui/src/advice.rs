@@ -139,9 +139,26 @@ fn destination(lookups: Lookups<'_>) -> Markup {
     html! {
         p {
             "Lookups of " b { (service) } (selection(&caller.answers.lookup)) " from " (caller.datacenter)
-            @if !now.is_empty() { " go to " (answering(now, service)) "." }
+            @if !now.is_empty() { " go to " (answering(now, service)) "." (missing_capacity(lookups).unwrap_or_default()) }
             @else if let Some(dc) = lookups.last_resort() { " go to unconfirmed instances in " (dc) "." }
             @else { " find no healthy instance." }
         }
     }
+}
+
+/// Warns if the targets that answer are smaller than the usual target. Servers only report an overload that another
+/// distribution would avoid, so they report none when a small standby is all that is left.
+fn missing_capacity(lookups: Lookups<'_>) -> Option<Markup> {
+    let answers = &lookups.caller.answers;
+    let usual = answers.sizes.first().filter(|_| answers.overload.is_none())?;
+    let answering = answers.sizes.iter().filter(|size| {
+        let mut groups = answers.now.iter();
+        groups.any(|group| group.datacenter == size.datacenter && group.service == size.service)
+    });
+    let healthy: u64 = answering.map(|size| size.healthy).sum();
+
+    (1..usual.normal).contains(&healthy).then(|| html! {
+        " That is " ((100 * healthy / usual.normal).max(1)) " % of the normal capacity of " (usual.datacenter) ". "
+        b { "Check the load, and add instances:" } " an overload also affects their other callers."
+    })
 }

@@ -92,7 +92,10 @@ fn missing_primary(status: &FederationStatus) -> Option<Advice> {
             @for failure in &failures { p { (failure) } }
             @if failures.is_empty() { p { (primary) " is the primary datacenter, but it was removed, has left, or has not joined." } }
         },
-        affected: html! { p { "Nobody in " (status.datacenter) " can revoke a token, or change other ACLs and configuration entries." } },
+        affected: html! {
+            p { "Nobody in " (status.datacenter) " can revoke a token, or change other ACLs and configuration entries." }
+            p { "Requests to " (primary) " fail, and lookups cannot fail over to " (primary) "." }
+        },
         traffic: html! { "No lookups have moved because of this." },
         action: html! {
             @if let Some(warning) = status.promotion_warning() { b { (warning) } " " (diagnose_join()) }
@@ -191,7 +194,7 @@ fn describe(
         traffic: traffic_from(situation, &Vec::from_iter(datacenters.iter().map(|dc| &*dc.name))),
         action: html! {
             (action(status, problem, datacenters))
-            @if !gone.is_empty() { p { "To restore " (gone) " sooner, start instances in another datacenter." } }
+            @if !gone.is_empty() { p { "To restore " (gone) " sooner, start instances in another datacenter. Lookups need a failover policy to find them." } }
         },
     }
 }

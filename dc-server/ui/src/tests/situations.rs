@@ -421,6 +421,21 @@ async fn an_overload_is_shown_whatever_has_moved_the_lookups() {
 }
 
 #[tokio::test]
+async fn a_failover_to_a_smaller_standby_names_its_capacity() {
+    let with_standby = |healthy: u64| {
+        let mut caller = divided("too-few-healthy");
+        caller["Now"] = json!([{ "Datacenter": "dc2", "Service": "web", "Instances": healthy }]);
+        caller["Sizes"] = json!([
+            { "Datacenter": "dc1", "Service": "web", "Healthy": 0, "Normal": 5 },
+            { "Datacenter": "dc2", "Service": "web", "Healthy": healthy, "Normal": healthy },
+        ]);
+        federation("healthy", &caller)
+    };
+    check(&with_standby(1), "/ui/", &["20 % of the normal capacity of dc1"], &[]).await;
+    check(&with_standby(5), "/ui/", &[], &["normal capacity"]).await;
+}
+
+#[tokio::test]
 async fn lookups_that_stay_to_avoid_an_overload_are_a_warning() {
     let overload = json!({ "Datacenter": "dc2", "Avoided": true, "Text": "lookups stay" });
     let caller = json!({ "Reason": "would-overload", "Overload": overload });

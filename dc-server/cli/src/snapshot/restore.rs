@@ -73,7 +73,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let content = reader::content(file, &path)?;
 
     let target = target_datacenter(call);
-    if let Some(warning) = target.and_then(|target| warn_of_origin(datacenter.as_ref(), &target)) {
+    let warning = target.and_then(|target| warn_of_origin(datacenter.as_ref(), &target));
+    if let Some(warning) = &warning {
         writeln!(call.io.err, "{warning}")?;
     }
 
@@ -95,7 +96,13 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if let Some(conversion) = &report.conversion {
         call.print(describe(conversion))?;
     }
+    let is_foreign = datacenter.is_some() && warning.is_some();
     match report.global_changes {
+        // The usual advice, to add -global-records, would spread a mistake to all datacenters.
+        Some(GlobalChanges { outcome: GlobalOutcome::Kept, .. }) if is_foreign => Ok(writeln!(
+            call.io.err,
+            "Configuration entries and global ACL records stay as they are: the snapshot is from another datacenter."
+        )?),
         Some(changes) if is_dry_run => call.print(describe_changes(&changes, "would be")),
         Some(changes) => Ok(writeln!(call.io.err, "{}", describe_changes(&changes, "were"))?),
         None => Ok(()),
@@ -119,7 +126,8 @@ fn warn_of_origin(origin: Option<&Datacenter>, target: &str) -> Option<String> {
         Some(origin) if origin.as_str().eq_ignore_ascii_case(target) => None,
         Some(origin) => Some(format!(
             "Warning: this snapshot was saved in {origin}, not in {target}. Restoring it replaces the data of {target}\n\
-             with the data of {origin}. To restore {origin} instead, use -datacenter={origin}."
+             with the data of {origin}. To restore {origin} instead, use -datacenter={origin}.\n\
+             Only a snapshot of {target} can undo this."
         )),
         None => Some(format!(
             "Note: this snapshot does not name its datacenter. Restoring it replaces the data of {target}."

@@ -14,7 +14,7 @@ use state::{
     ChangeSet, LogCommand, ReplicatedState, WriteOp, failovers::ServiceFailover,
     sizes::InstanceFilter,
 };
-use topology::Datacenter;
+use topology::{Datacenter, drain::DatacenterDrain};
 use wan_federation::DatacenterHealth;
 
 use super::{
@@ -137,6 +137,10 @@ impl TestFederation {
     pub(super) fn store_failover(&mut self, dc: usize, name: &str, failover: ServiceFailover) {
         let services = vec![(name.into(), failover)];
         apply(&mut self.states[dc - 1], &WriteOp::SetFailovers { services });
+    }
+
+    pub(super) fn store_drain(&mut self, dc: usize, drain: DatacenterDrain) {
+        apply(&mut self.states[dc - 1], &WriteOp::SetDrains { drains: vec![drain] });
     }
 
     /// Adds a resolver with this `Failover` section to all datacenters.

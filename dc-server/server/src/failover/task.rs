@@ -62,6 +62,10 @@ pub struct FailoverRecorder {
     counts: CountWriter,
     /// The timers of each service, and when to check it again although nothing has changed.
     timers: BTreeMap<FoldedKey, (Duration, ServiceTimers)>,
+    /// The services that the leader checks again when a drain changes.
+    drain_dependents: BTreeSet<FoldedKey>,
+    /// The index of the stored drains at the last check.
+    drains_index: u64,
     /// The records and the survey at the last check, to notice what has changed.
     failovers: FailoverTable,
     sizes: SizeTable,
@@ -84,7 +88,6 @@ struct FailoverRules {
     datacenters: Vec<(Datacenter, DatacenterHealth, Option<MirrorState>)>,
     removed: Vec<Datacenter>,
     resolvers_index: u64,
-    drains_index: u64,
     lineage: u64,
 }
 
@@ -95,6 +98,8 @@ impl FailoverRecorder {
             raft,
             counts: CountWriter::default(),
             timers: BTreeMap::new(),
+            drain_dependents: BTreeSet::new(),
+            drains_index: 0,
             failovers: FailoverTable::default(),
             sizes: SizeTable::default(),
             survey: None,
@@ -139,8 +144,15 @@ impl FailoverRecorder {
             self.sampled = Some(rules.clone());
         }
 
+        let drains_index = view.rules().drains().index();
+        if std::mem::replace(&mut self.drains_index, drains_index) != drains_index {
+            self.shares.mark_all();
+            due.extend(self.drain_dependents.iter().cloned());
+        }
+
         if !self.raft.is_leader() || self.raft.check_support(CommandGroup::Failover).is_err() {
             self.timers.clear();
+            self.drain_dependents.clear();
             self.moves.forget();
             self.checked = None;
             return Ok(());
@@ -200,21 +212,23 @@ impl FailoverRecorder {
         });
         let outages = before.outages.next(remote, mirrors.limits(), observed_at);
 
-        let wakes_lookups = drains != before.drains
+        let observations =
+            Arc::new(Observations { counts: self.counts.counts.clone(), drains, limits, outages });
+        let observed = view.clone().with_observations(observations.clone());
+        let has_new_drains = !observed.has_same_drains(&view);
+        let wakes_lookups = has_new_drains
             || !limited.is_empty()
-            || outages.changes_decisions(&before.outages);
-        if drains != before.drains {
+            || observations.outages.changes_decisions(&before.outages);
+        if has_new_drains {
             self.shares.mark_all();
         }
         changed.extend(limited);
 
-        let observations =
-            Arc::new(Observations { counts: self.counts.counts.clone(), drains, limits, outages });
-        self.failover.observations.store(observations.clone());
+        self.failover.observations.store(observations);
         if wakes_lookups {
             self.failover.observations_version.send_modify(|version| *version += 1);
         }
-        (view.with_observations(observations), changed)
+        (observed, changed)
     }
 
     /// Returns the present survey, and adds the services that its changes may affect to `due`.
@@ -256,6 +270,11 @@ impl FailoverRecorder {
 
             if let Some(at) = records.next_check {
                 self.timers.insert(service.clone(), (at, timers));
+            }
+            if records.depends_on_drains {
+                self.drain_dependents.insert(service.clone());
+            } else {
+                self.drain_dependents.remove(service);
             }
             if records.failover.as_ref() != facts.view.failover(service) {
                 changes.failovers.push((service.clone(), records.failover.unwrap_or_default()));
@@ -305,7 +324,6 @@ impl FailoverRules {
             datacenters,
             removed: failover.removed_datacenters(),
             resolvers_index: state.config_entries().index_of_kind(SERVICE_RESOLVER),
-            drains_index: state.drains().index(),
             lineage: state.lineage(),
         }
     }

@@ -126,6 +126,17 @@ impl TargetStatus {
         may_answer && (self.exemption != Exemption::None || self.health(policy) >= 1.0)
     }
 
+    /// Returns whether anything but a drain limits the target, or instances are missing. A target that never had
+    /// instances is not impaired.
+    pub fn is_impaired(&self, policy: &FailoverPolicy) -> bool {
+        let is_empty = self.count.total == 0 && self.normal == 0;
+        let is_whole = self.count.healthy == self.count.total
+            && self.count.healthy_weight >= self.normal
+            && !self.is_degraded
+            && Ceiling::of(policy, self).by_condition() == 1.0;
+        self.stored.is_some() || !(is_empty || is_whole)
+    }
+
     /// Returns the status that the target would have if all its instances failed.
     pub fn failed(self) -> Self {
         let InstanceCount { total, total_weight, .. } = self.count;

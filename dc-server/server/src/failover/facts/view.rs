@@ -267,6 +267,16 @@ impl FederationView {
             .or(stored)
     }
 
+    /// Returns whether decisions follow the same drains in both views. The report of a stored drain makes no difference.
+    pub(crate) fn has_same_drains(&self, other: &Self) -> bool {
+        [self, other].into_iter().all(|view| {
+            let stored = view.rules.drains().all().map(|drain| &drain.datacenter);
+            stored
+                .chain(view.observations.drains.keys())
+                .all(|dc| self.drain(dc) == other.drain(dc))
+        })
+    }
+
     pub fn default_policy(&self) -> Option<&FailoverPolicy> {
         self.default.as_deref()
     }
@@ -400,4 +410,25 @@ fn application_names(state: &CurrentState) -> impl Iterator<Item = Text> + '_ {
             service.connect_service().map(Text::from)
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failover::fixture::{TestFederation, dc};
+
+    #[test]
+    fn only_the_report_of_a_later_step_changes_the_drains() {
+        let step = |version| DatacenterDrain { version, ..DatacenterDrain::new(dc(2)) };
+        let mut federation = TestFederation::new(2);
+        federation.store_drain(1, step(2));
+        let stored = federation.views().remove(0);
+
+        for (version, is_same) in [(1, true), (2, true), (3, false)] {
+            let drains = Arc::new(BTreeMap::from([(dc(2), step(version))]));
+            let observations = Arc::new(Observations { drains, ..Observations::default() });
+            let reported = stored.clone().with_observations(observations);
+            assert_eq!(reported.has_same_drains(&stored), is_same, "{version}");
+        }
+    }
 }

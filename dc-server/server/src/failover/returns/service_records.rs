@@ -61,6 +61,8 @@ pub(crate) struct ServiceRecords {
     pub(crate) sizes: ServiceSizes,
     /// When to decide again although nothing has changed.
     pub(crate) next_check: Option<Duration>,
+    /// Whether a drain can change the records. A drain alone stores no ceiling, so that needs an impaired target.
+    pub(crate) depends_on_drains: bool,
 }
 
 /// The timers of a service. A new leader begins them again.
@@ -97,6 +99,7 @@ impl RecordFacts<'_> {
                 failover: known.cloned(),
                 sizes,
                 next_check: Some(self.now),
+                depends_on_drains: true,
             });
         }
 
@@ -132,6 +135,7 @@ impl RecordFacts<'_> {
             }
         }
         records.next_check = timers.next_check();
+        records.depends_on_drains = known.is_some() || all.iter().any(ScopeTargets::is_impaired);
 
         let Some(ScopeTargets { plan, candidates, .. }) = all.first() else { return Ok(records) };
         records.failover = ignoring_checks(&plan.policy, candidates, known, failing_percent);
@@ -285,6 +289,10 @@ impl RecordFacts<'_> {
 }
 
 impl ScopeTargets {
+    fn is_impaired(&self) -> bool {
+        self.candidates.iter().any(|candidate| candidate.status.is_impaired(&self.plan.policy))
+    }
+
     fn shares(&self, ceilings: &[StoredCeiling]) -> Vec<f64> {
         let status = |candidate: &Candidate| {
             candidate
@@ -302,3 +310,6 @@ impl ServiceTimers {
         returns.chain(sizes).chain(self.retirements.values().copied()).min()
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,59 @@
+//! Checks which services the leader may skip when a drain takes a step.
+
+use api::failover_policy::{FailoverMode, FailoverPolicy, MinHealthy};
+
+use super::*;
+use crate::failover::fixture::{TestFederation, dc};
+
+/// Passing and critical instances.
+const SIZES: [(usize, usize); 4] = [(0, 0), (1, 0), (4, 0), (1, 3)];
+
+fn view(policy: &FailoverPolicy, sizes: [(usize, usize); 3]) -> FederationView {
+    let mut federation = TestFederation::new(3);
+    federation.policy = Some(policy.clone());
+    for (at, (passing, critical)) in sizes.into_iter().enumerate() {
+        federation.register(at + 1, "web", "a", passing, critical);
+    }
+    federation.views().remove(0)
+}
+
+fn records(view: &FederationView) -> ServiceRecords {
+    let facts = RecordFacts { view, survey: None, removed: &[], now: MIRRORS_WAIT };
+    facts.records(&"web".into(), &mut ServiceTimers::default(), || 0).unwrap()
+}
+
+#[test]
+fn a_healthy_service_does_not_depend_on_drains() {
+    let healthy = view(&FailoverPolicy::default(), [(0, 0), (4, 0), (1, 0)]);
+    assert!(!records(&healthy).depends_on_drains);
+    assert!(!records(&healthy.assume_drained(&[dc(2)])).depends_on_drains);
+}
+
+#[test]
+fn a_drain_only_changes_the_records_that_depend_on_it() {
+    let mut changes = 0;
+    for (mode, min_healthy) in [
+        (FailoverMode::default(), MinHealthy::Instances(2)),
+        (FailoverMode::default(), MinHealthy::Percent(50)),
+        (FailoverMode::ByCapacity, MinHealthy::Instances(1)),
+        (FailoverMode::Spill, MinHealthy::Instances(2)),
+    ] {
+        let policy = FailoverPolicy { mode, min_healthy, ..FailoverPolicy::default() };
+        for number in 0..SIZES.len().pow(3) {
+            let sizes = [0, 1, 2].map(|digit| SIZES[number / SIZES.len().pow(digit) % SIZES.len()]);
+            let view = view(&policy, sizes);
+            let before = records(&view);
+            for drained in [dc(1), dc(2), dc(3)] {
+                let after = records(&view.assume_drained(&[drained]));
+                if before.failover != after.failover || before.sizes != after.sizes {
+                    changes += 1;
+                    assert!(
+                        before.depends_on_drains && after.depends_on_drains,
+                        "{policy:?}, {sizes:?}"
+                    );
+                }
+            }
+        }
+    }
+    assert!(changes > 0, "no drain has changed a record");
+}

@@ -39,7 +39,7 @@
 # make advisories        check the dependencies for known vulnerabilities
 #
 # make benchmarks        build the release, and beside it the programs that benchmarks need
-# make bench             run the comparisons in ONLY, and write their tables to docs/reference/measurements.md; ONLY=list lists them
+# make bench             run the comparisons in ONLY, which ONLY=list lists; ONLY=published RUNS=3 writes docs/reference/measurements.md
 # make bench-NAME        the same as ONLY=NAME
 # make drills            run every drill five times on three plans for reports/all/results.md; an hour, can be resumed
 # make arm64-drill       run the drill lose-datacenter with the program for arm64 under qemu; PLAN selects a plan
@@ -293,7 +293,7 @@ benchmarks: release
 bench:
 	@tests/bench/run.py --only "$(ONLY)" --check-names
 	$(if $(filter list,$(ONLY)),,$(MAKE) benchmarks)
-	$(if $(filter list,$(ONLY)),,tests/bench/run.py --binary $(RELEASE) --only "$(ONLY)" $(if $(filter-out 0,$(QUICK)),--quick) -- $(BENCH_FLAGS))
+	$(if $(filter list,$(ONLY)),,tests/bench/run.py --binary $(RELEASE) --only "$(ONLY)" --runs $(or $(RUNS),1) $(if $(filter-out 0,$(QUICK)),--quick) -- $(BENCH_FLAGS))
 
 bench-%:
 	@$(MAKE) --no-print-directory bench ONLY=$*

@@ -1,6 +1,6 @@
 """All comparisons: the scripts that they run, and the tables that they write. tables.py explains the placeholders."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from tables import PrintedTable, Row, Table
@@ -8,24 +8,7 @@ from tables import PrintedTable, Row, Table
 DEFAULT = ("kv", "acl", "locks")
 
 # The tables in docs/reference/measurements.md. The others are only printed and saved.
-PUBLISHED = (
-    "failover-at-scale",
-    "wan",
-    "federation-reads",
-    "federation-traffic",
-    "federation-losses",
-    "failover-times",
-    "services-unreachable",
-    "agents-idle",
-    "agents-many",
-    "envoy",
-    "growth-requests",
-    "kv-requests",
-    "reads-http",
-    "kv-startup",
-    "services-requests",
-    "snapshots",
-)
+PUBLISHED = ("federation-losses", "failover-times", "failover-at-scale", "memory-at-scale", "wan", "overview")
 
 
 @dataclass(frozen=True)
@@ -55,10 +38,11 @@ class Comparison:
     examples: Mapping[str, str] = field(default_factory=dict)
 
 
-def scenarios(script: str, systems: str, names: str) -> Step:
+def scenarios(script: str, systems: str, names: str, only_loads: Iterable[str] = ()) -> Step:
     """Returns a step that runs scenarios. A system with a capital letter is a class of the script."""
     chosen = [f"tests/bench/{script}:{system}" if system[0].isupper() else system for system in systems.split()]
     arguments = [*(f"--system={system}" for system in chosen), *(f"--only={name}" for name in names.split())]
+    arguments += [f"--load={name}" for name in only_loads]
     return Step(script, arguments, takes_flags=True)
 
 
@@ -97,6 +81,28 @@ def gateway(load: str, metric: str) -> Row:
     direct, behind = (f"gatewayed:gateway.{load}.{dc}.*.{metric}" for dc in ("dc2", "dc3"))
     return f"<{direct}>", f"<{behind}>", f"<{behind} / {direct}>"
 
+
+OVERVIEW_LOADS = {
+    "kv_put.client.c64": "writes of keys",
+    "kv_get.client.default.c64": "reads of a key",
+    "cross_dc.get.client.c64": "reads of a key with `?dc=`",
+    "health.10.client.c64": "HTTP lookups",
+    "dns.a.client.q64": "DNS lookups",
+    "dns.a_dc2.client.q64": "DNS lookups of a remote service",
+}
+
+OVERVIEW = Table(
+    "overview",
+    ("measurement", "Consul", "Causeway", "ratio"),
+    [
+        *((f"{label} per second", *both(f"{name}.rps")) for name, label in OVERVIEW_LOADS.items()),
+        ("idle leader, % of a core", *both("idle.leader.cpu")),
+        ("idle leader, MiB", *both("idle.leader.rss")),
+        ("idle client agent, % of a core", *both("idle.client.cpu")),
+        ("idle client agent, MiB", *both("idle.client.rss")),
+        ("from SIGKILL of the leader to the next write, s", "", "<candidate:leader_kill.until_first_write>", ""),
+    ],
+)
 
 # The output of the scripts has further loads and values.
 KV_LOADS = loads(
@@ -230,13 +236,9 @@ TRAFFIC = Table(
 
 LOSSES = Table(
     "federation-losses",
-    ("datacenters", "failure", "marked as lost", "first failed request", "slowest request", "recovery"),
+    ("failure", "marked as lost", "slowest request", "recovery"),
     [
-        (
-            "<#>",
-            how,
-            *(spread(f"losses.#_dcs.{how}.{it}") for it in ("known", "first_error", "slowest_request", "back")),
-        )
+        (how, *(f"<relayed:losses.*_dcs.{how}.{it}>" for it in ("known.p50", "slowest_request.worst", "back.p50")))
         for how in ("kill", "freeze", "cut")
     ],
 )
@@ -256,12 +258,12 @@ LOCAL_READS = Table(
 
 FAILOVERS = Table(
     "failover-times",
-    ("failure", "HTTP", "DNS", "lookups that failed or returned nothing: HTTP, DNS"),
+    ("failure", "HTTP", "DNS", "failed or empty lookups: HTTP, DNS"),
     [
         (
             "#",
-            spread("failovers.#.http.first_answer"),
-            spread("failovers.#.dns.first_answer"),
+            "<relayed:failovers.#.http.first_answer.p50>",
+            "<relayed:failovers.#.dns.first_answer.p50>",
             "<relayed:failovers.#.http.failed>, <relayed:failovers.#.dns.failed>",
         )
     ],
@@ -269,24 +271,13 @@ FAILOVERS = Table(
 
 AT_SCALE = Table(
     "failover-at-scale",
-    (
-        "event",
-        "services",
-        "marked as lost, s",
-        "last query has moved, s",
-        "CPU of the servers, s",
-        "elections",
-        "failed requests",
-        "99th percentile of writes / reads / DNS, ms",
-    ),
+    ("event", "services", "last query has moved, s", "elections", "failed requests", "writes, ms", "DNS, ms"),
     [
         (
             label,
             "<#>",
-            "<candidate:#.loss.detected>" if event == "loss" else "",
             "" if event == "busy" else f"<candidate:#.{event}.last>",
-            *(f"<candidate:#.{event}.{name}>" for name in ("cpu", "elections", "failed")),
-            " / ".join(f"<candidate:#.{event}.{kind}.p99>" for kind in ("write", "read", "dns")),
+            *(f"<candidate:#.{event}.{name}>" for name in ("elections", "failed", "write.p99", "dns.p99")),
         )
         for event, label in (
             ("loss", "dc2 is killed"),
@@ -295,6 +286,19 @@ AT_SCALE = Table(
             ("return", "return at once"),
             ("reload", "dc2 restores a snapshot"),
             ("busy", "every core is busy for 15 s"),
+        )
+    ],
+)
+
+MEMORY_AT_SCALE = Table(
+    "memory-at-scale",
+    ("process", "services", "resident memory, MiB"),
+    [
+        (label, "<#>", f"<candidate:#.memory.{name}>")
+        for name, label in (
+            ("dc3", "the server of dc3, with its catalog and the mirror of dc2"),
+            ("dc1", "the largest server of dc1, with both mirrors and the callers"),
+            ("client", "a client agent with half of the blocking queries"),
         )
     ],
 )
@@ -337,18 +341,12 @@ GATEWAY = Table(
     ],
 )
 
-WAN_READS = (("key", "a key"), ("instances", "1,000 instances"), ("tree", "2 MB of keys"))
-
 WAN = Table(
     "wan",
-    ("request", "loss", "Consul, 100 Mbit/s", "Causeway, 100 Mbit/s", "Consul, no limit", "Causeway, no limit"),
+    ("request", "loss", "round trips"),
     [
         *(
-            (
-                label,
-                f"{loss} %",
-                *(it for rate in ("limited", "unlimited") for it in both(f"{rate}.loss{loss}.{name}")[:2]),
-            )
+            (label, f"{loss} %", f"<candidate:loss{loss}.{name}>")
             for name, label in (
                 ("key.p50", "a key"),
                 ("key.p99", "a key, 99th percentile"),
@@ -359,8 +357,9 @@ WAN = Table(
             )
             for loss in (0, 1)
         ),
-        ("a key beside reads of 2 MB, 99th percentile", "0 %", *both("beside.key.p99")[:2], "", ""),
-        *((f"{label}, after 60 s of silence", "0 %", *both(f"silence.{it}")[:2], "", "") for it, label in WAN_READS),
+        ("a key beside reads of 2 MB, 99th percentile", "0 %", "<candidate:beside.key.p99>"),
+        ("1,000 instances, first read after 60 s of silence", "0 %", "<candidate:silence.instances>"),
+        ("2 MB of keys, first read", "0 %", "<candidate:silence.tree>"),
     ],
 )
 
@@ -391,6 +390,17 @@ MANY_AGENTS = Table(
 )
 
 COMPARISONS = (
+    Comparison(
+        name="overview",
+        description="the most common requests at a client agent, idle agents, and leader loss",
+        minutes=2,
+        programs=["consul", "dnsperf", "wrk"],
+        steps=[
+            scenarios("kv.py", "consul candidate", "idle kv_put kv_get cross_dc health name_service", OVERVIEW_LOADS),
+            scenarios("kv.py", "candidate", "leader_kill"),
+        ],
+        tables=[OVERVIEW],
+    ),
     Comparison(
         name="kv",
         description="key/value requests, startup, idle agents, watches and leader loss",
@@ -484,9 +494,9 @@ COMPARISONS = (
     Comparison(
         name="wan",
         description="remote reads over a line with delay, loss and limited bandwidth",
-        minutes=10,
-        programs=["consul"],
-        steps=[Step("wan.py", ["candidate", "consul"])],
+        minutes=2,
+        programs=[],
+        steps=[Step("wan.py", ["candidate"])],
         tables=[WAN],
     ),
     Comparison(
@@ -501,20 +511,20 @@ COMPARISONS = (
     Comparison(
         name="losses",
         description="how fast a lost datacenter is detected, and its services fail over",
-        minutes=20,
+        minutes=1,
         programs=[],
         steps=[scenarios("federation.py", "Relayed", "losses"), scenarios("failover.py", "Relayed", "failovers")],
         tables=[LOSSES, FAILOVERS],
         settings={"REPETITIONS": "1", "ROUNDS": "1", "HOWS": "cut"},
-        defaults={"REPETITIONS": "20"},
+        defaults={"REPETITIONS": "1"},
     ),
     Comparison(
         name="scale",
-        description="the loss and the drain of a datacenter with 10 and with 20,000 services",
-        minutes=4,
+        description="the loss and the drain of a datacenter with 20,000 services",
+        minutes=3,
         programs=["wrk"],
         steps=[Step("failover_at_scale.py", [])],
-        tables=[AT_SCALE],
+        tables=[AT_SCALE, MEMORY_AT_SCALE],
         settings={"SIZES": "10"},
     ),
     Comparison(
@@ -578,9 +588,11 @@ class SelectionError(Exception):
 
 
 def select(only: str) -> list[Comparison]:
-    """Returns the comparisons for a comma-separated list of names, for `all`, or the default ones for no name."""
-    known = {comparison.name: comparison for comparison in COMPARISONS}
+    """Returns the comparisons for a comma-separated list of names or groups, or the default ones for no name."""
+    groups = {comparison.name: [comparison] for comparison in COMPARISONS}
+    groups["published"] = [it for it in COMPARISONS if any(table.block in PUBLISHED for table in it.tables)]
+    groups["all"] = list(COMPARISONS)
     names = [name.strip() for name in only.split(",") if name.strip()] or list(DEFAULT)
-    if unknown := [name for name in names if name not in known and name != "all"]:
-        raise SelectionError(f"unknown comparison {', '.join(unknown)}: use {', '.join(known)} or all")
-    return [known[name] for name in (known if "all" in names else dict.fromkeys(names))]
+    if unknown := [name for name in names if name not in groups]:
+        raise SelectionError(f"unknown comparison {', '.join(unknown)}: use {', '.join(groups)}")
+    return list({comparison.name: comparison for name in names for comparison in groups[name]}.values())

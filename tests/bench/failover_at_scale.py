@@ -3,7 +3,7 @@
 
     CANDIDATE=BINARY tests/bench/failover_at_scale.py
 
-dc1 has three servers and only callers. dc2 and dc3 have one server each, and SIZES services (10,20000) with five
+dc1 has three servers and only callers. dc2 and dc3 have one server each, and SIZES services (20000) with five
 instances. At two client agents of dc1, a blocking query waits for each of the first 10,000 services, five proxies
 follow 100 services, and DNS lookups go through all services. dc2 is killed and restarts. Then it is drained, and
 returns. It restores a snapshot, so that dc1 loads its mirror again. At last, thousands of clients and other programs
@@ -29,13 +29,13 @@ from pathlib import Path
 from harness.clients import Address, Request, dns, get, put
 from harness.cluster import Cluster, until
 from harness.load import percentile, pump, wrk
-from harness.machine import Window, spawn
+from harness.machine import MIB, Window, memory, spawn
 from harness.network import Namespace
 from harness.results import Results, report
 from harness.settings import sized
 from harness.systems import Candidate, Node
 
-SIZES = [int(size) for size in os.environ.get("SIZES", "10,20000").split(",")]
+SIZES = [int(size) for size in os.environ.get("SIZES", "20000").split(",")]
 QUERIES_MAX = 10_000
 INSTANCES = 5
 NODES = 500
@@ -186,7 +186,14 @@ class Measurement:
         self.measure_move("return", lambda: self.change_drain("return/dc2?now"), "dc2")
         snapshot = get(dc2.http, "/v1/snapshot", TIMEOUT).body
         self.measure("reload", lambda: self.restore(dc2, snapshot))
+        self.measure_memory()
         self.measure("busy", self.overload)
+
+    def measure_memory(self) -> None:
+        groups = {dc: self.cluster.servers(dc) for dc in ("dc1", "dc3")} | {"client": [self.cluster.client("dc1")]}
+        for name, nodes in groups.items():
+            resident = max(memory(node.pid)[0] for node in nodes)
+            self.results.add(f"{self.services}.memory.{name}", resident / MIB, "MiB")
 
     def measure_move(self, event: str, trigger: Callable[[], None], answering: str) -> None:
         def move() -> list[float]:

@@ -15,7 +15,7 @@ IMAGES = ROOT / "docs/images"
 # Distinguishable with every kind of colour blindness (Okabe and Ito).
 COLOURS = ("#0072b2", "#e69f00", "#009e73")
 # In pixels.
-WIDTH, LEFT, TOP, BAR_LENGTH_MAX, BAR_HEIGHT, GAP = 760, 250, 64, 420, 14, 10
+WIDTH, LEFT, TOP, BAR_LENGTH_MAX, BAR_HEIGHT, GAP = 760, 250, 64, 370, 14, 10
 
 
 @dataclass(frozen=True)
@@ -59,25 +59,12 @@ class Plot:
 
 PLOTS = (
     Plot(
-        "federation-losses",
-        "Loss of a datacenter: seconds, median / worst",
-        "{0} datacenters, {1}",
-        ("marked as lost", "recovery"),
-    ),
-    Plot(
         "wan",
         "Read in another datacenter: round trips of 80 ms, with 1 % loss",
         # Of the rows with the same label, the last one counts.
         "{0}",
-        ("Consul, 100 Mbit/s", "Causeway, 100 Mbit/s"),
+        ("round trips",),
         rows="^(a key|a key, 99th percentile|.*changed)$",
-    ),
-    Plot(
-        "agents-many",
-        "A large datacenter on two cores",
-        "{0}",
-        ("2,000 agents", "10,000 agents"),
-        rows="^(all start|all have|idle: all|after the restart)",
     ),
 )
 

@@ -2,13 +2,15 @@
 """Runs comparisons, and writes their tables to docs/reference/measurements.md. `make bench` calls it.
 
     tests/bench/run.py --only list
-    tests/bench/run.py --only kv,locks -- --runs 3
+    tests/bench/run.py --only kv,locks -- --seconds 10
+    tests/bench/run.py --only published --runs 3
 
 Options after `--` go to the scripts that use the harness (tests/bench/kv.py --help). The raw results are saved in
-target/bench. Only a complete run with an optimised binary and the standard settings changes the page.
+target/bench. The page only changes after three or more runs of the shipped build with the standard settings.
 """
 
 import argparse
+import json
 import os
 import platform
 import re
@@ -24,9 +26,11 @@ from pathlib import Path
 
 from comparisons import COMPARISONS, DEFAULT, PUBLISHED, Comparison, SelectionError, select
 from harness.machine import CORES
+from harness.results import NOISE_MAX
 from harness.settings import RELEASE, ROOT
 from page import BlockError, replace_blocks, write_blocks
 from plots import PAGE, write_plots
+from spread import merge
 from tables import Measurements, MissingResultError
 
 SCRIPTS = ROOT / "tests/bench"
@@ -34,8 +38,10 @@ RESULTS = ROOT / "target/bench"
 
 # Cargo puts a binary into a directory with the name of its profile.
 PROFILE = "release"
+# With fewer runs, one outlier would move the median.
+RUNS_MIN = 3
 # Options of the harness that do not change what is measured.
-NEUTRAL_FLAGS = ("--runs", "--patience", "--net", "--root", "--keep", "--out")
+NEUTRAL_FLAGS = ("--patience", "--net", "--root", "--keep", "--out")
 
 
 class StepError(Exception):
@@ -49,6 +55,7 @@ class Config:
     quick: bool
     flags: Sequence[str]
     environment: Mapping[str, str]
+    runs: int
 
     def changed_settings(self, comparison: Comparison) -> dict[str, str]:
         """Returns the environment variables that differ from those of a full run."""
@@ -70,6 +77,8 @@ class Config:
         reasons += [f"{option} changes the measurement" for option in options if option not in NEUTRAL_FLAGS]
         if self.binary.parent.name != PROFILE:
             reasons.append(f"the binary is not from Cargo's profile {PROFILE}")
+        if self.runs < RUNS_MIN:
+            reasons.append(f"RUNS is less than {RUNS_MIN}")
         return reasons
 
     def example(self, name: str) -> Path:
@@ -83,7 +92,11 @@ def main() -> int:
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         print(listing())
         return 0
-    config = Config(options.binary.resolve(), options.page.resolve(), options.quick, options.flags, os.environ)
+    if options.runs < 1:
+        parser.error("--runs must be at least 1")
+    config = Config(
+        options.binary.resolve(), options.page.resolve(), options.quick, options.flags, os.environ, options.runs
+    )
     try:
         chosen = select(options.only)
         if options.check_names:
@@ -112,7 +125,8 @@ def argument_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--binary", type=Path, default=RELEASE, help="Measure this binary")
-    add("--only", default="", metavar="NAMES", help="Run these comparisons (comma-separated), or `all`; `list` them")
+    add("--only", default="", metavar="NAMES", help="Run these comparisons (a,b), `published` or `all`; `list` them")
+    add("--runs", type=int, default=1, help="Repeat each comparison, and report medians and ranges")
     add("--page", type=Path, default=PAGE, help="Write the tables to this copy of the page, also after a shortened run")
     add("--quick", action="store_true", help="Test the scripts with the smallest sizes; the figures mean nothing")
     add("--check-names", action="store_true", help="Only check the names in --only")
@@ -123,6 +137,9 @@ def argument_parser() -> argparse.ArgumentParser:
 def listing() -> str:
     lines = [f"{it.name:<11}{it.minutes:>3} min  {it.description}" for it in COMPARISONS]
     total = sum(comparison.minutes for comparison in COMPARISONS)
+    published = select("published")
+    names = ",".join(comparison.name for comparison in published)
+    lines.append(f"{'published':<11}{sum(it.minutes for it in published):>3} min  the tables of the manual: {names}")
     return "\n".join([*lines, f"{'all':<11}{total:>3} min  all of these; the default is {','.join(DEFAULT)}"])
 
 
@@ -146,7 +163,8 @@ def run(comparison: Comparison, config: Config) -> str:
         print(f"{PAGE.name} will not be changed: {'; '.join(reasons)}", flush=True)
     RESULTS.mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix=time.strftime(f"{comparison.name}-%Y%m%d-%H%M%S-"), dir=RESULTS))
-    blocks = render(comparison, config, measure(comparison, config, directory))
+    runs = [measure(comparison, config, directory / f"run-{number + 1}") for number in range(config.runs)]
+    blocks = render(comparison, config, runs)
     text = "\n\n".join(blocks.values())
     print(f"\n{text}\n", flush=True)
     (directory / "tables.md").write_text(text + "\n", encoding="utf-8")
@@ -158,6 +176,7 @@ def measure(comparison: Comparison, config: Config, directory: Path) -> Measurem
     environment = {name: value for name, value in config.environment.items() if value}
     environment |= {**comparison.defaults, **config.changed_settings(comparison), "CANDIDATE": str(config.binary)}
     environment |= {variable: str(config.example(name)) for variable, name in comparison.examples.items()}
+    directory.mkdir()
     measurements = Measurements()
     for number, step in enumerate(comparison.steps, 1):
         arguments = [str(config.binary) if argument == "BINARY" else argument for argument in step.arguments]
@@ -189,29 +208,28 @@ def execute(command: Sequence[str], environment: Mapping[str, str], log: Path) -
     return script.returncode
 
 
-def render(comparison: Comparison, config: Config, measurements: Measurements) -> dict[str, str]:
+def render(comparison: Comparison, config: Config, runs: Sequence[Measurements]) -> dict[str, str]:
     """Returns the text of each block: the command and the conditions, then the table."""
-    command = f"make bench ONLY={comparison.name}"
+    command = f"make bench ONLY={comparison.name} RUNS={config.runs}"
     if flags := config.flags_for(comparison):
         command += f" BENCH_FLAGS={shlex.quote(shlex.join(flags))}"
     deviations = config.deviations(comparison)
-    build = (
-        f"**not a standard run** ({'; '.join(deviations)})" if deviations else f"profile `{config.binary.parent.name}`"
-    )
+    conditions = f"{hardware()}, {build(config.binary)}"
+    if deviations:
+        conditions += f", **not a standard run** ({'; '.join(deviations)})"
     blocks = {}
     for table in comparison.tables:
-        rendered = table.render(measurements)
-        noise = "" if rendered.noise is None else f", up to {rendered.noise * 100:.0f} % noise"
-        conditions = f"{hardware()}, {build}, code of {commit()}{noise}"
-        blocks[table.block] = f"`{command}` on {conditions}:\n\n{rendered.markdown}"
+        rendered = [table.render(measurements) for measurements in runs]
+        noise = max(it.noise or 0 for it in rendered)
+        warning = f", **up to {noise * 100:.0f} % noise**" if noise > NOISE_MAX else ""
+        blocks[table.block] = f"`{command}` on {conditions}{warning}:\n\n{merge([it.markdown for it in rendered])}"
     return blocks
 
 
-def commit() -> str:
-    """Returns the last commit that has changed Rust code, so that the tables of one build name the same."""
-    command = ["git", "log", "-1", "--format=%h", "--abbrev=8", "--", "*.rs", "Cargo.lock"]
-    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
-    return result.stdout.strip() or "an unknown commit"
+def build(binary: Path) -> str:
+    """Asks the binary what it is, because the checkout may have changed since the build."""
+    version = json.loads(subprocess.run([binary, "version", "-format=json"], capture_output=True, check=True).stdout)
+    return f"build {version['Revision'] or 'without a revision'}"
 
 
 def hardware() -> str:

@@ -8,6 +8,7 @@ from pathlib import Path
 from comparisons import COMPARISONS, PUBLISHED
 from page import BlockError, replace_blocks, write_blocks
 from plots import PAGE, PLOTS
+from spread import merge
 from tables import Measurements, MissingResultError, PrintedTable, Table
 
 TEXT = "before\n<!-- begin a -->\nold\n\n<!-- end a -->\nbetween\n<!-- begin b -->\nother\n\n<!-- end b -->\n"
@@ -42,10 +43,25 @@ class BlockTest(unittest.TestCase):
         self.assertLessEqual(set(PUBLISHED), set(blocks))
         replace_blocks(page, dict.fromkeys(PUBLISHED, ""))
 
+    def test_all_tables_come_from_one_build_on_one_quiet_machine(self) -> None:
+        conditions = re.findall(r"(?m)^`make bench .*` on (.*):$", PAGE.read_text(encoding="utf-8"))
+        self.assertEqual(conditions, conditions[:1] * len(PUBLISHED), "run make bench ONLY=published RUNS=3")
+        self.assertRegex(conditions[0], r", build [0-9a-f]+$")
+
     def test_plots_show_the_tables_of_the_page(self) -> None:
         for plot in PLOTS:
             drawn = plot.draw(PAGE.read_text(encoding="utf-8"))
             self.assertEqual(plot.path().read_text(encoding="utf-8"), drawn, "run tests/bench/plots.py")
+
+
+class SpreadTest(unittest.TestCase):
+    def test_numbers_that_vary_get_their_median_and_range(self) -> None:
+        runs = [f"| 1,000 keys in dc2 | {values} | 0 |" for values in ("900, 0.5", "12,000, -1", "1,100, 2e-05")]
+        self.assertEqual(merge(runs), "| 1,000 keys in dc2 | 1,100 (900 to 12,000), 2e-05 (-1 to 0.5) | 0 |")
+
+    def test_runs_with_different_rows_are_an_error(self) -> None:
+        with self.assertRaises(MissingResultError):
+            merge(["| dc1 | 1 |", "| dc2 | 1 |"])
 
 
 class TableTest(unittest.TestCase):

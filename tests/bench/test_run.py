@@ -13,7 +13,7 @@ import run
 from comparisons import COMPARISONS, SelectionError, select
 from plots import PAGE
 
-STANDARD = run.Config(Path("target/release/causeway"), PAGE, quick=False, flags=[], environment={})
+STANDARD = run.Config(Path("target/release/causeway"), PAGE, quick=False, flags=[], environment={}, runs=3)
 (LOSSES,) = select("losses")
 (ENVOY,) = select("envoy")
 OLD_PAGE = "<!-- begin envoy -->\nold\n\n<!-- end envoy -->\n"
@@ -35,18 +35,19 @@ class SelectionTest(unittest.TestCase):
         self.assertEqual(select("all"), list(COMPARISONS))
 
     def test_unknown_name_is_an_error_that_lists_the_names(self) -> None:
-        with self.assertRaisesRegex(SelectionError, "unknown comparison lock: use kv, acl, locks"):
+        with self.assertRaisesRegex(SelectionError, "unknown comparison lock: use overview, kv, acl, locks"):
             select("kv,lock")
 
 
 class DeviationTest(unittest.TestCase):
     def test_more_runs_and_default_values_are_standard(self) -> None:
-        config = replace(STANDARD, flags=["--runs", "3"], environment={"REPETITIONS": "20", "ROUNDS": "", "KEYS": "1"})
+        config = replace(STANDARD, runs=5, environment={"REPETITIONS": "1", "ROUNDS": "", "KEYS": "1"})
         self.assertEqual(config.deviations(LOSSES), [])
 
     def test_shortened_and_unoptimised_runs_deviate(self) -> None:
         for config in (
             replace(STANDARD, quick=True),
+            replace(STANDARD, runs=2),
             replace(STANDARD, flags=["--seconds=1"]),
             replace(STANDARD, environment={"REPETITIONS": "2"}),
             replace(STANDARD, environment={"BENCH_QUICK": "1"}),
@@ -68,6 +69,7 @@ class PublicationTest(unittest.TestCase):
         self.page = self.directory / "page.md"
         self.page.write_text(OLD_PAGE)
         self.enterContext(mock.patch.multiple(run, PAGE=self.page, RESULTS=self.directory, PUBLISHED=["envoy"]))
+        self.enterContext(mock.patch.object(run, "build", return_value="build 1234abcd"))
         self.enterContext(contextlib.redirect_stdout(io.StringIO()))
         self.config = replace(STANDARD, page=self.page)
 
@@ -81,7 +83,7 @@ class PublicationTest(unittest.TestCase):
 
     def test_standard_run_writes_the_command_and_the_table(self) -> None:
         self.run_script(self.config)
-        self.assertIn("`make bench ONLY=envoy`", self.page.read_text())
+        self.assertIn("`make bench ONLY=envoy RUNS=3`", self.page.read_text())
         self.assertIn(TABLE, self.page.read_text())
 
     def test_table_that_is_not_published_is_only_saved(self) -> None:

@@ -4,7 +4,7 @@
     CANDIDATE=target/release/causeway tests/bench/wan.py candidate consul
 
 Each datacenter has three servers in a network namespace of its own. The requests go to the leader of dc1. The line
-loses 0 or 1 % of the packets in each direction, and has 100 Mbit/s or no limit. Long answers are read twice: after
+loses 0 or 1 % of the packets in each direction, and has 100 Mbit/s. Long answers are read twice: after
 a change, and again without one.
 """
 
@@ -136,17 +136,15 @@ def start(cluster: Cluster, line: Line) -> None:
 def measure(addr: Address, line: Line) -> Run:
     results = Results()
     line.set(0, LIMITED)
-    for reads in ([KEY, SERVICE], [TREE]):
-        time.sleep(SILENCE)
-        for read in reads:
-            results.add(f"silence.{read.name}", round_trips(addr, read, 1)[0], "round trips")
+    time.sleep(SILENCE)
+    for read in (KEY, SERVICE, TREE):
+        results.add(f"silence.{read.name}", round_trips(addr, read, 1)[0], "round trips")
     with repeated(addr, TREE):
         record(results, "beside", addr, KEY)
     for percent in (0, 1):
-        for name, rate in (("limited", LIMITED), ("unlimited", None)):
-            line.set(percent / 100, rate)
-            for read in (KEY, SERVICE, TREE):
-                record(results, f"{name}.loss{percent}", addr, read)
+        line.set(percent / 100, LIMITED)
+        for read in (KEY, SERVICE, TREE):
+            record(results, f"loss{percent}", addr, read)
     return results.json()
 
 

@@ -2,7 +2,7 @@
 
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from .clients import Address, Reply, Request, get, put
@@ -15,10 +15,12 @@ VALUE = "v" * 512
 
 
 class Federation:
-    def __init__(self, system: System, root: Path, net: str, meter: Meter) -> None:
+    def __init__(self, system: System, root: Path, net: str, meter: Meter, loads: Sequence[str] = ()) -> None:
+        """`loads` names the load tests to run; without names, all run."""
         self.system, self.root, self.net, self.meter = system, root, net, meter
         self.results = meter.results
         self.cluster = Cluster(system, root, net)
+        self._loads = loads
         self._keys: set[str] = set()
         self._services: set[tuple[str, str]] = set()
 
@@ -47,7 +49,8 @@ class Federation:
 
     def load(self, name: str, generator: Callable[..., Load], *args: object, **kwargs: object) -> None:
         """Runs a load generator, and records its results below `name`."""
-        self.meter.load(self.cluster.pids, name, generator, *args, **kwargs)
+        if not self._loads or name in self._loads:
+            self.meter.load(self.cluster.pids, name, generator, *args, **kwargs)
 
     def expect(self, addr: Address, path: str) -> Reply:
         """Fails unless the status is 200, so that no load test measures an error."""
@@ -62,6 +65,9 @@ class Federation:
             reply = put(self.cluster.leader(dc).http, "/v1/kv/bench/read", VALUE.encode())
             if not reply.ok:
                 raise RuntimeError(f"PUT bench/read failed: {reply.status} {reply.text}")
+            servers = self.cluster.servers(dc)
+            path = "/v1/kv/bench/read?stale"
+            until(lambda: all(get(it.http, path).ok for it in servers), 60, what="all servers to have the key")
             self._keys.add(dc)
 
     def need_instances(self, dc: str, service: str, count: int) -> None:

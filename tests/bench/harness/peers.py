@@ -61,6 +61,7 @@ def _parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("--system", action="append", help=f"Measure this system: {', '.join(systems.SYSTEMS)} or FILE.py:Class")
     add("--only", action="append", choices=SCENARIOS, metavar="NAME", help="Run this scenario: %(choices)s")
+    add("--load", action="append", default=[], metavar="NAME", help="Run only this load test of the scenarios")
     add("--runs", type=int, default=1, help="Repeat everything, and report medians")
     add("--seconds", type=int, default=sized(2, 1), help="Run each load test for this long")
     add("--patience", type=int, default=sized(60, 0), help="Wait at most this many seconds per run for a quiet machine")
@@ -74,7 +75,7 @@ def _parse_arguments() -> argparse.Namespace:
 def _run(system: systems.System, names: list[str], options: argparse.Namespace) -> Run:
     results = Results()
     root = Path(tempfile.mkdtemp(prefix=f"bench-{system.name}-", dir=options.root)).resolve()
-    federation = Federation(system, root, options.net, Meter(results, options.seconds, options.patience))
+    federation = Federation(system, root, options.net, Meter(results, options.seconds, options.patience), options.load)
     try:
         federation.start()
         for name in names:

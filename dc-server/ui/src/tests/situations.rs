@@ -411,7 +411,7 @@ async fn two_remaining_voters_are_a_warning() {
 }
 
 #[tokio::test]
-async fn an_overload_is_shown_whatever_has_moved_the_lookups() {
+async fn an_overload_is_shown_for_each_failover_reason() {
     for reason in ["too-few-healthy", "drained", "weights", "waiting"] {
         let mut caller = divided(reason);
         caller["Overload"] = json!({ "Datacenter": "dc2", "Text": "3.0 times" });
@@ -445,7 +445,7 @@ async fn lookups_that_stay_to_avoid_an_overload_are_a_warning() {
 }
 
 #[tokio::test]
-async fn one_way_is_explained_whoever_reports_it() {
+async fn one_way_links_are_explained_for_local_and_remote_reports() {
     let text = ["One-way means that packets from dc2 arrive"];
     check(&federation("one-way", &json!({})), "/ui/", &text, &[]).await;
 

@@ -44,7 +44,9 @@ pub(super) fn metadata(frame: &Frame) -> anyhow::Result<Option<Map<String, Value
         ("Term", json!(term)),
         ("Version", json!(MAGIC[MAGIC.len() - 1])),
     ];
-    Ok(Some(values.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()))
+    let datacenter = header.datacenter().map(|name| ("Datacenter", json!(name)));
+    let values = values.into_iter().chain(datacenter);
+    Ok(Some(values.map(|(name, value)| (name.to_owned(), value)).collect()))
 }
 
 /// Lists the records of a frame.

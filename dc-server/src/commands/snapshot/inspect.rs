@@ -106,10 +106,15 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         output["TotalSizeKV"] = total;
         return call.print_json(&output);
     }
-    let head = ["ID", "Size", "Index", "Term", "Version"].map(|name| {
+
+    // Scripts read Consul's five rows from a pipe.
+    let is_terminal = call.io.out.terminal().is_some();
+    let origin = (is_terminal && meta.contains_key("Datacenter")).then_some("Datacenter");
+    let names = ["ID", "Size", "Index", "Term", "Version"].into_iter().chain(origin);
+    let head = Vec::from_iter(names.map(|name| {
         let value = &meta[name];
         row([name, &value.as_str().map_or_else(|| value.to_string(), str::to_owned)])
-    });
+    }));
     call.show(columns(&head) + "\n\n" + usage_table("Type", &types))?;
     if key_groups.is_some() {
         call.show(Document::from("\n") + usage_table("Key Name", &keys))?;

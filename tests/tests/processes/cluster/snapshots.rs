@@ -219,6 +219,7 @@ async fn snapshots_are_inspected_and_restored_into_a_rebuilt_datacenter() {
         stats.iter().find(|it| it["Name"] == name).map_or(0, |it| it["Count"].as_u64().unwrap())
     };
     assert_eq!(count("KVS"), 1, "{inspected}");
+    assert_eq!(inspected["Meta"]["Datacenter"], "dc1");
     let len = std::fs::metadata(&path).unwrap().len();
     assert!(inspected["Meta"]["Size"].as_u64() > Some(len), "the size before compression");
     let decoded = run(&cluster.agents[0], &["snapshot", "decode", &path]);

@@ -85,6 +85,24 @@ async fn rebuilt_primary_keeps_newer_global_records_unless_the_operator_asks_for
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_of_another_datacenter_gets_a_warning_instead_of_the_advice_for_a_rebuild() {
+    let mut cluster =
+        Cluster::plan(&["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 }));
+    for agent in &mut cluster.agents {
+        agent.configure(json!({ "primary_datacenter": "dc1" }));
+    }
+    cluster.launch().await;
+    let backup = cluster.dir().join("dc2.snap").display().to_string();
+    run(&cluster, &["snapshot", "save", "-datacenter=dc2", &backup]);
+    write(&cluster, "new").await;
+    wait_for(&cluster, "new", "old").await;
+
+    let (out, err) = run(&cluster, &["snapshot", "restore", "-dry-run", &backup]);
+    assert!(err.contains("saved in dc2, not in dc1"), "{err}");
+    assert!(!format!("{out}{err}").contains("-global-records"), "{out}{err}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rebuilt_primary_has_its_configured_token_once() {
     const SECRET: &str = "0b7a6f52-3c1d-4e8a-9f60-5d2c7e1b4a93";
     let mut cluster =

@@ -213,7 +213,7 @@ fn events(span: &FaultSpan, names: &[String]) -> Vec<DrillEvent> {
             observed,
             "client-1.dc1",
             "received the first clear error: 500 Remote DC has no server currently reachable: no server of \
-             datacenter dc2 is reachable: server-1, server-2 and server-3 have not responded for 1.3 s",
+             datacenter dc2 could handle the request: server-1, server-2 and server-3 have not responded for 1.3 s",
         ),
     ];
     for (i, dc) in names.iter().filter(|name| *name != "dc2").enumerate() {

@@ -22,8 +22,9 @@ pub enum ForwardError {
         /// The observations, and which servers made them.
         evidence: String,
     },
-    /// No server of the datacenter responded, or its circuit breaker is open.
-    #[error("no server of datacenter {dc} is reachable: {evidence}")]
+    /// No server of the datacenter responded, or its circuit breaker is open. If one server may have received the request,
+    /// this is also the error although another one has rejected it, for example because it has no leader.
+    #[error("no server of datacenter {dc} could handle the request: {evidence}")]
     Unreachable {
         dc: Datacenter,
         /// The attempts and why they failed.

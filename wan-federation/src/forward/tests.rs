@@ -306,6 +306,19 @@ async fn unresponsive_servers_fail_within_two_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn leaderless_survivor_is_not_called_unreachable() {
+    let harness = ForwardHarness::new(DatacenterHealth::Healthy);
+    harness.script("b1", ServerScript::Fail(refused("No cluster leader", RetryTarget::Server)));
+    for name in ["b2", "b3"] {
+        harness.script(name, ServerScript::Fail(EnvelopeSendError::Lost("silent".to_owned())));
+    }
+    let error = harness.forward(envelope(EnvelopeConsistency::Leader, 9)).await.unwrap_err();
+    let text = error.to_string();
+    assert!(text.contains("No cluster leader") && !text.contains("reachable"), "{text}");
+    assert_eq!(error.effect(), CallEffect::Unknown);
+}
+
+#[tokio::test(start_paused = true)]
 async fn refusal_is_returned_unchanged() {
     let harness = ForwardHarness::new(DatacenterHealth::Healthy);
     let refused = EnvelopeSendError::Refused {

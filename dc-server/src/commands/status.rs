@@ -127,7 +127,7 @@ fn format_summary(summary: &Summary, width: usize) -> Document {
     let mut parts =
         Vec::from_iter(summary.problems.iter().map(|problem| format_problem(problem, width)));
     if summary.problems.is_empty() {
-        let mut all_clear = heading(summary.state, &summary.headline);
+        let mut all_clear = heading(summary.state, &summary.headline, width);
         for fact in &summary.facts {
             all_clear = all_clear + answer(&fact.subject, [fact.text.as_str()], width);
         }
@@ -137,7 +137,7 @@ fn format_summary(summary: &Summary, width: usize) -> Document {
     if !summary.missing.is_empty() {
         let notes = summary.missing.iter().map(|note| format!("{}: {}", note.subject, note.text));
         let notes = Vec::from_iter(notes);
-        let title = heading(State::Unknown, "This status is incomplete");
+        let title = heading(State::Unknown, "This status is incomplete", width);
         parts.push(title + answer("Cannot show", notes.iter().map(String::as_str), width));
     }
 
@@ -157,14 +157,14 @@ fn format_summary(summary: &Summary, width: usize) -> Document {
 }
 
 fn format_problem(problem: &Problem, width: usize) -> Document {
-    let mut document = heading(problem.state, &problem.title);
+    let mut document = heading(problem.state, &problem.title, width);
     for (question, paragraphs) in problem.answers() {
         document = document + answer(question, paragraphs.iter().map(String::as_str), width);
     }
     document
 }
 
-fn heading(state: State, title: &str) -> Document {
+fn heading(state: State, title: &str, answer_width: usize) -> Document {
     let (style, name) = match state {
         State::Healthy => (Style::Good, "OK"),
         State::Planned => (Style::Planned, "PLANNED"),
@@ -172,7 +172,9 @@ fn heading(state: State, title: &str) -> Document {
         State::Warning => (Style::Warning, "WARNING"),
         State::Critical => (Style::Bad, "CRITICAL"),
     };
-    Document::painted(style, format!("{name}: {title}"))
+    let lines = wrap(&escape(&format!("{name}: {title}")), answer_width.saturating_add(INDENT));
+    let painted = lines.into_iter().map(|line| Document::painted(style, line));
+    painted.reduce(|above, line| above + "\n" + line).expect("a wrapped text has at least one line")
 }
 
 /// Begins a new line with the label, and puts the paragraphs beside it.
@@ -241,6 +243,16 @@ mod tests {
             UNKNOWN: This status is incomplete
               Cannot show      the drains: timeout"#]]
         .assert_eq(&format_summary(&lost("a\nb\x1b[2J"), 40).to_string());
+    }
+
+    #[test]
+    fn a_long_heading_wraps_between_words() {
+        let title = "Callers in dc1 find no healthy instance of the service web";
+        let wrapped = heading(State::Critical, title, ANSWER_WIDTH_MIN).to_string();
+        assert_eq!(
+            wrapped,
+            "CRITICAL: Callers in dc1 find no healthy instance\nof the service web"
+        );
     }
 
     #[test]

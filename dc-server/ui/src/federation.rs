@@ -101,7 +101,7 @@ async fn without_servers(cx: &Context<'_>, error: &PageError) -> Page {
     let dc = &cx.config.dc;
     let members: Vec<Member> = cx.api.poll(Url::new("/v1/agent/members")).await.unwrap_or_default();
     let servers: Vec<&Member> = members.iter().filter(|it| it.is_server()).collect();
-    let advice = overview::no_servers(dc.as_str(), &error.text);
+    let advice = overview::no_status(dc.as_str(), error);
     let content = html! {
         h1.state.lost { (advice.title) }
         section.notice.problem { (advice.show()) }

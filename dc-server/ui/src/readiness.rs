@@ -53,8 +53,9 @@ pub(crate) fn warning(reports: &Reports) -> Option<String> {
     };
 
     let worst = reports.iter().map(|dc| dc.ready).min()?;
-    let affected = reports.iter().filter(|dc| dc.ready == worst);
-    let names = name_or_count(affected.map(|dc| dc.datacenter.as_str()), "datacenter");
+    let affected = Vec::from_iter(reports.iter().filter(|dc| dc.ready == worst));
+    let listed = name_or_count(affected.iter().map(|dc| dc.datacenter.as_str()), "datacenter");
+    let names = if affected.len() > 1 { format!("any one of {listed}") } else { listed };
     match worst {
         Readiness::No => Some(format!("The federation is not ready to lose {names}.")),
         Readiness::Unknown => {

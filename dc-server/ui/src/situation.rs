@@ -116,6 +116,16 @@ impl<'a> Situation<'a> {
         removed
     }
 
+    /// Returns the servers that never vote. The status of the federation does not tell them from the voters.
+    pub(crate) fn read_replicas(&self, dc: &DatacenterStatus) -> Vec<&str> {
+        let replicas = self.servers.iter().filter(|entry| {
+            let never_votes =
+                entry.service.meta.get("non_voter").is_some_and(|value| value == "true");
+            never_votes && entry.node.datacenter == dc.name
+        });
+        replicas.map(|entry| entry.node.name.as_str()).collect()
+    }
+
     pub(crate) fn raft_failures<'s>(
         &'s self,
         dc: &'s str,

@@ -142,9 +142,7 @@ fn without_status(error: PageError) -> Result<Summary, String> {
         error.failure() == Failure::UncheckedToken || error.status.is_server_error();
     let text = error.text.as_str();
     if is_unanswered {
-        return Err(format!(
-            "{text}\nIf this agent is down, ask another one with -http-addr=HOST:8500."
-        ));
+        return Err(format!("{text}\nIf this agent is down, ask another one with -http-addr."));
     }
     if !lacks_servers {
         let hint =
@@ -152,7 +150,7 @@ fn without_status(error: PageError) -> Result<Summary, String> {
         return Err(if error.is_denied() { format!("{text}{hint}") } else { text.to_owned() });
     }
 
-    let problem = Problem::new(&overview::no_servers("its datacenter", text));
+    let problem = Problem::new(&overview::no_status("this datacenter", &error));
     Ok(Summary {
         state: problem.state,
         headline: problem.title.clone(),

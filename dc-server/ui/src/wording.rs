@@ -50,7 +50,7 @@ pub(crate) fn sentence(text: &str) -> String {
 
 /// Quotes a name for a command that an operator will paste into a shell. Any user can choose the name of a service.
 pub(crate) fn shell_word(name: &str) -> String {
-    if name.chars().all(|letter| letter.is_alphanumeric() || "-_.".contains(letter)) {
+    if name.chars().all(|letter| letter.is_alphanumeric() || "-_.:".contains(letter)) {
         name.to_owned()
     } else {
         format!("'{}'", name.replace('\'', r"'\''"))

@@ -5,8 +5,9 @@ use api::{acl::UNCHECKED_TOKEN, error_text};
 const FORBIDDEN: u16 = 403;
 
 /// The parts of error messages that identify a failure. A message may contain several, so the first match counts.
-const TEXTS: [(&str, Failure); 7] = [
+const TEXTS: [(&str, Failure); 8] = [
     (UNCHECKED_TOKEN, Failure::UncheckedToken),
+    (error_text::UNREPLICATED_TOKENS, Failure::UnreplicatedTokens),
     (error_text::UNKNOWN_ACL_RECORD, Failure::UnknownAclRecord),
     (error_text::UNKNOWN_TOKEN, Failure::UnknownToken),
     (error_text::NO_LEADER, Failure::NoLeader),
@@ -37,6 +38,8 @@ pub enum Failure {
     MissingPermission,
     /// The agent reaches no server that could check the token. Despite its status 403, this is an outage.
     UncheckedToken,
+    /// The servers have never copied the tokens of the primary datacenter, usually because they cannot join it.
+    UnreplicatedTokens,
     /// The token of the request does not exist, or has expired.
     UnknownToken,
     /// The token, policy or role that the request asks for does not exist.

@@ -14,6 +14,9 @@ pub const UNKNOWN_TOKEN: &str = "ACL not found";
 /// Follows the kind of the requested ACL record. Ends with [`UNKNOWN_TOKEN`], as in Consul.
 pub const UNKNOWN_ACL_RECORD: &str = "does not exist: ACL not found";
 
+/// A secondary datacenter has never copied the ACL records, so it cannot check any token. Only Causeway sends this.
+pub const UNREPLICATED_TOKENS: &str = "has not received the tokens of the primary datacenter";
+
 /// Follows the name or ID of a record.
 pub const ALREADY_EXISTS: &str = "already exists";
 

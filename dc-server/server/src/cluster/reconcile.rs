@@ -34,6 +34,8 @@ use state::{
 };
 use topology::{MemberProfile, MemberStatus, NodeName, NodeRole, PoolMember};
 
+use super::autopilot::READ_REPLICA_TAG;
+
 /// Interval of regular runs, which repair external changes of the catalog.
 pub const RECONCILE_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -181,8 +183,9 @@ fn health(status: CheckStatus, output: &str) -> HealthCheck {
 /// The `consul` service of a server, with the same metadata as in Consul.
 fn own_service(profile: &MemberProfile) -> Option<CatalogService> {
     let link = profile.link.filter(|_| profile.role == NodeRole::Server)?;
+    let is_read_replica = profile.tags.contains_key(READ_REPLICA_TAG);
     let meta = [
-        ("non_voter", "false"),
+        ("non_voter", if is_read_replica { "true" } else { "false" }),
         ("raft_version", "3"),
         ("serf_protocol_current", "2"),
         ("serf_protocol_max", "5"),

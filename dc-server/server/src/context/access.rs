@@ -11,6 +11,7 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use api::{
     acl::{ANONYMOUS_HINT, Access, AclSettings, Authorizer, Permission, Resource, Secret},
+    error_text::UNREPLICATED_TOKENS,
     rpc::{Answer, AnswerOutcome, Operation, RecordRead, Requirement, RpcError, RpcRequest},
 };
 use state::primary::ReplicatedRecords;
@@ -57,12 +58,13 @@ impl Context {
         }
         let home = &self.home;
         let dc = self.primary.current().dc;
-        let records = match table {
-            ReplicatedRecords::ConfigEntries => "intentions",
-            ReplicatedRecords::Acl => "tokens",
+        let lack = match table {
+            ReplicatedRecords::ConfigEntries => {
+                "has not received the intentions of the primary datacenter"
+            }
+            ReplicatedRecords::Acl => UNREPLICATED_TOKENS,
         };
-        let reason =
-            format!("{home} has not received the {records} of the primary datacenter {dc} yet");
+        let reason = format!("{home} {lack} {dc} yet");
         if dc == *home { Ok(()) } else { Err(RpcError::NoServer { dc, reason }) }
     }
 

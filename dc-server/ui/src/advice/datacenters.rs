@@ -13,7 +13,7 @@ use super::{Advice, Severity, servers, traffic_from, witnesses};
 use crate::{
     situation::Situation,
     status::is_reachable,
-    wording::{enumerate, name_or_count},
+    wording::{enumerate, name_or_count, shell_word},
 };
 
 /// Datacenters with the same problem that are described without a click.
@@ -98,7 +98,7 @@ fn missing_primary(status: &FederationStatus) -> Option<Advice> {
         },
         traffic: html! { "No lookups have moved because of this." },
         action: html! {
-            @if let Some(warning) = status.promotion_warning() { b { (warning) } " " (diagnose_join()) }
+            @if let Some(warning) = status.promotion_warning() { b { (warning) } " " (diagnose_join(status)) }
             @else { b { "First check whether " (primary) " will rejoin." } }
             p {
                 "Only if " (primary) " is permanently lost, promote another datacenter. For " (status.datacenter) ", run "
@@ -121,13 +121,14 @@ fn failed_join(status: &FederationStatus) -> Option<Advice> {
         affected: html! { "Requests to other datacenters fail, and lookups cannot fail over." },
         traffic: html! { "No lookups have moved because of this." },
         action: html! {
-            b { "Repair the WAN join, or remove outdated addresses from " code { "retry_join_wan" } "." } " " (diagnose_join())
+            b { "Repair the WAN join, or remove outdated addresses from " code { "retry_join_wan" } "." } " " (diagnose_join(status))
         },
     })
 }
 
-fn diagnose_join() -> Markup {
-    html! { code { "causeway federation diagnose ADDRESS" } " tests the path to a server and its certificate." }
+fn diagnose_join(status: &FederationStatus) -> Markup {
+    let address = status.failed_joins.first().map_or("ADDRESS", |join| &join.address);
+    html! { code { "causeway federation diagnose " (shell_word(address)) } " tests the path to a server and its certificate." }
 }
 
 /// Tells whether a datacenter was lost after the last step of its drain. The advice for the loss then covers the drain.
@@ -191,7 +192,10 @@ fn describe(
             }
             p { (effect(status, problem, datacenters)) }
         },
-        traffic: traffic_from(situation, &Vec::from_iter(datacenters.iter().map(|dc| &*dc.name))),
+        traffic: html! {
+            (traffic_from(situation, &Vec::from_iter(datacenters.iter().map(|dc| &*dc.name))))
+            @if is_lost { p { "This leaves out the callers inside " (names(datacenters)) ", whose lookups are unknown." } }
+        },
         action: html! {
             (action(status, problem, datacenters))
             @if !gone.is_empty() { p { "To restore " (gone) " sooner, start instances in another datacenter. Lookups need a failover policy to find them." } }
@@ -396,7 +400,7 @@ fn action(
         },
         Problem::Leaderless => html! {
             b { "Start the failed servers" (failed_servers(datacenters)) "." }
-            " More than half of all servers must run. Only if their disks are gone, recover the remaining servers with "
+            " More than half of the voters must run; read replicas do not count. Only if their disks are gone, recover the remaining servers with "
             code { "peers.json" } ". That can lose the latest writes, so first read “Majority permanently lost” in \
              docs/operate/servers.md."
         },

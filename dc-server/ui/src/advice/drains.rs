@@ -34,8 +34,23 @@ pub(super) fn advise(situation: &Situation<'_>, drain: &DrainStatus) -> Advice {
                 (format!("{:.1}", drain.rate.unwrap_or_default())) " per second."
             }
         },
-        traffic: traffic_from(situation, &[dc]),
+        traffic: traffic(situation, drain),
         action: action(drain),
+    }
+}
+
+/// Also names the lookups that have not left: in a drain, they are the problem.
+fn traffic(situation: &Situation<'_>, drain: &DrainStatus) -> Markup {
+    let dc = &drain.datacenter;
+    let remaining = situation.lookups().filter(|lookups| {
+        let is_drained =
+            drain.services.is_empty() || drain.services.iter().any(|name| name == lookups.service);
+        is_drained && drain.state != DrainState::Returning && lookups.caller.answers.uses(dc)
+    });
+    let remaining = name_or_count(remaining.map(|lookups| lookups.service), "service");
+    html! {
+        (traffic_from(situation, &[dc]))
+        @if !remaining.is_empty() { p { (dc) " still gets lookups of " (remaining) "." } }
     }
 }
 

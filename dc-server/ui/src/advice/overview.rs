@@ -1,13 +1,14 @@
 //! The headline, what is said if nothing is wrong, and the advice that concerns no single datacenter or service.
 
 use answers::{
+    failure::Failure,
     forecast::LookupOutcome,
     status::{FederationStatus, Health},
 };
 use maud::{Markup, html};
 
 use super::{Advice, Medium, Severity};
-use crate::{readiness, situation::Situation, wording::count};
+use crate::{api::PageError, readiness, situation::Situation, wording::count};
 
 /// Returns the class and the text of the heading.
 pub(crate) fn headline(
@@ -56,14 +57,40 @@ pub(crate) fn all_clear(
     facts
 }
 
-/// Returns the advice of an agent that cannot ask any server.
-pub(crate) fn no_servers(dc: &str, reason: &str) -> Advice {
+/// Returns the advice of an agent that cannot get the status from any server.
+pub(crate) fn no_status(dc: &str, error: &PageError) -> Advice {
+    match error.failure() {
+        Failure::UnreplicatedTokens => no_tokens(dc, &error.text),
+        _ => no_servers(dc, &error.text),
+    }
+}
+
+/// The servers know why they cannot join, but cannot check whether the caller may read that.
+fn no_tokens(dc: &str, reason: &str) -> Advice {
+    Advice {
+        severity: Severity::Critical,
+        title: format!("The servers of {dc} have no tokens from the primary datacenter"),
+        evidence: html! { p { (reason) "." } p { "The usual cause is that the servers cannot join the WAN pool." } },
+        affected: html! { "All applications that use these servers: no token can be checked, so their requests fail." },
+        traffic: html! { "Lookups cannot fail over from or to these servers." },
+        action: html! {
+            b { "Search the logs of these servers for " code { "WAN join failed" } ", which names the address and the cause." }
+            " Check " code { "retry_join_wan" } ", the certificates and UDP port 8302."
+            p { "Do not promote this datacenter while the primary still runs: that would create a second primary." }
+        },
+    }
+}
+
+fn no_servers(dc: &str, reason: &str) -> Advice {
     Advice {
         severity: Severity::Critical,
         title: format!("This agent reaches no server of {dc}"),
         evidence: html! { (reason) },
         affected: html! { "Applications that use this agent: their writes fail." },
-        traffic: html! { "Lookups of services and DNS are answered from the last known state." },
+        traffic: html! {
+            "If this agent reaches fallback servers in another datacenter, they answer its lookups, and failover policies still apply. "
+            "Otherwise it answers from its cache."
+        },
         action: html! {
             b { "Check the servers of " (dc) ", and the network between them and this agent (port 8300)." }
             " An agent in another datacenter can tell whether the whole datacenter is lost."

@@ -184,7 +184,7 @@ impl Group<'_> {
         let omitted = self.by_service().skip(shown).count();
         html! {
             @if self.cause == Cause::TooFewHealthy {
-                p { "Instances of " (self.services()) " in " (self.dc) " fail their health checks or are gone." }
+                p { "Instances of " (self.services()) " in " (self.dc) " fail their health checks, are gone, or run on a node whose agent has failed." }
             }
             @for lookups in self.by_service().take(shown) { (self.evidence_of(situation, lookups)) }
             @if omitted > 0 { p { a href="#services" { "and " (count(omitted, "more service")) } } }
@@ -273,7 +273,8 @@ impl Group<'_> {
                 },
                 Cause::LastResort => {
                     b { "Check the connection to " (dc) ", and the agents or programs that register " (services) " there." }
-                    " The instances may still be running."
+                    " The instances may still be running. Lookups prefer healthy instances in any other datacenter of their policy, "
+                    "so repairing or starting instances there also helps."
                 },
                 Cause::Errors => b { "Check the logs and the latest release of " (services) " in " (dc) "." },
                 Cause::BlockedPath => {
@@ -281,7 +282,10 @@ impl Group<'_> {
                     " Also check that the instances listen on the address above."
                 },
                 Cause::ChecksIgnored => b { "Find out whether the checks or the instances are broken." },
-                Cause::TooFewHealthy => b { "Repair or replace the failed instances of " (services) " in " (dc) "." },
+                Cause::TooFewHealthy => {
+                    b { "Repair or replace the failed instances of " (services) " in " (dc) "." }
+                    " If they are running, " code { "causeway members -status=failed" } " in " (dc) " lists the agents to restart."
+                },
                 Cause::Connection => b { "Check the network and any mesh gateways between " (self.callers()) " and " (dc) "." },
                 Cause::ManualReturn => {
                     b { "If " (dc) " is ready for the traffic, let the lookups move back." }

@@ -100,6 +100,16 @@ async fn a_pause_that_ends_by_itself_needs_no_command() {
 }
 
 #[tokio::test]
+async fn a_drain_names_the_lookups_that_have_not_left() {
+    let draining = |dc: &str| {
+        let drain = json!({ "Datacenter": dc, "State": "draining", "Share": 100, "Paused": "x" });
+        federation("healthy", &json!({})).with("/v1/federation/drain", json!([drain]))
+    };
+    check(&draining("dc1"), "/ui/", &["dc1 still gets lookups of web."], &[]).await;
+    check(&draining("dc2"), "/ui/", &[], &["still gets lookups"]).await;
+}
+
+#[tokio::test]
 async fn a_blocked_path_is_shown_before_anybody_needs_it() {
     let caller = json!({ "FailedPaths": [{ "Datacenter": "dc2", "Error": MARKUP }] });
     let texts = ["to dc2 would not work</h1>", "do not need dc2 now", "web blocked</text>"];
@@ -242,6 +252,7 @@ async fn summarize(api: &FakeApi) -> Summary {
 async fn the_summary_has_the_advice_of_the_page() {
     let summary = summarize(&federation("lost", &json!({}))).await;
     assert_eq!((summary.state, summary.headline.as_str()), (State::Critical, "dc2 is lost"));
+    assert!(summary.problems[0].traffic[1].contains("callers inside dc2"), "{summary:?}");
     let action = summary.problems[0].action.join(" ");
     assert!(action.ends_with("run `causeway federation remove dc2`."), "{action}");
 
@@ -411,6 +422,22 @@ async fn two_remaining_voters_are_a_warning() {
 }
 
 #[tokio::test]
+async fn a_read_replica_is_no_third_voter() {
+    let replica = json!({ "Node": { "Node": "a2", "Datacenter": "dc1" }, "Service": { "Meta": { "non_voter": "true" } } });
+    let api = with_left_server(0, 3, None).with("/v1/health/service/consul", json!([replica]));
+    assert_eq!(summarize(&api).await.headline, "dc1 cannot tolerate a server failure");
+}
+
+#[tokio::test]
+async fn the_evidence_for_a_failed_local_server_names_that_server() {
+    let mut api = with_left_server(0, 3, None);
+    let status = api.answers.get_mut("/v1/federation/status").unwrap();
+    status["Datacenters"][0]["Servers"][2]["Path"] = json!("down");
+    let summary = summarize(&api).await;
+    assert_eq!(summary.problems[0].evidence, ["Gossip reports these servers as failed: a2."]);
+}
+
+#[tokio::test]
 async fn an_overload_is_shown_for_each_failover_reason() {
     for reason in ["too-few-healthy", "drained", "weights", "waiting"] {
         let mut caller = divided(reason);
@@ -470,6 +497,6 @@ async fn a_failed_join_is_named_until_the_server_has_found_the_federation() {
     let cause = "dc1-a cannot join the WAN pool through wan:8302: timed out";
     check(&api("dc3", 1), "/ui/", &[cause, "second primary"], &["Also:"]).await;
     check(&api("dc3", 2), "/ui/", &[cause, "second primary"], &[]).await;
-    check(&api("dc1", 1), "/ui/", &[cause], &["promote -force"]).await;
+    check(&api("dc1", 1), "/ui/", &[cause, "diagnose wan:8302"], &["promote -force"]).await;
     check(&api("dc3", 3), "/ui/", &["are healthy</h1>"], &[cause]).await;
 }

@@ -52,3 +52,19 @@ async fn status_uses_the_token_and_needs_no_web_ui() {
     let (code, _, err) = agent.run(&["status"]);
     assert!(code == Some(1) && err.contains("operator:read"), "{err}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_points_to_the_wan_join_if_a_secondary_datacenter_cannot_check_tokens() {
+    let mut cluster = Cluster::plan(&dc1(1, 0));
+    let acl = json!({ "enabled": true, "default_policy": "deny" });
+    cluster.agents[0].configure(json!({ "acl": acl, "primary_datacenter": "dc2" }));
+    cluster.run(0).await;
+
+    let flag = format!("-token={}", uuid::Uuid::new_v4());
+    until(timeouts::RECOVERY, "the status names the WAN join", async || {
+        let (code, out, err) = cluster.agents[0].run(&["status", &flag]);
+        let is_explained = code == Some(2) && out.contains("`WAN join failed`");
+        is_explained.then_some(()).ok_or(format!("{out}{err}"))
+    })
+    .await;
+}

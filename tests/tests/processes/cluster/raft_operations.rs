@@ -198,6 +198,11 @@ async fn read_replica_answers_stale_reads_and_never_votes() {
         if is_known { Ok(()) } else { Err(out + &err) }
     })
     .await;
+    until(timeouts::RECOVERY, "the status counts two voters", async || {
+        let (_, out, err) = cluster.agents[0].run(&["status"]);
+        if out.contains("cannot tolerate a server failure") { Ok(()) } else { Err(out + &err) }
+    })
+    .await;
 
     for votes in [true, false] {
         cluster.agents[REPLICA].kill();

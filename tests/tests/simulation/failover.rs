@@ -129,9 +129,11 @@ impl FailoverSimulation {
         self.set_mode(WriterMode::Stable(passing.to_vec()));
         let mut reachable = passing.to_vec();
         (0..passing.len()).filter(|dc| !running.contains(dc)).for_each(|dc| reachable[dc] = 0);
+        // Without a reachable instance, lookups get the last known ones of a lost datacenter.
+        let usable = if reachable.iter().any(|count| *count > 0) { &reachable } else { passing };
         let expected = running
             .iter()
-            .map(|dc| (*dc, vec![datacenter_name(self.expected_datacenter(*dc, &reachable))]));
+            .map(|dc| (*dc, vec![datacenter_name(self.expected_datacenter(*dc, usable))]));
         let expected: BTreeMap<usize, Vec<Datacenter>> = expected.collect();
         let history = self.history.clone();
         let has_converged = |now: Duration| {
@@ -267,13 +269,18 @@ impl FailoverSimulation {
     }
 
     /// Returns the datacenters of the last answer in each running datacenter, or none if it was
-    /// empty.
+    /// empty or a last resort from a lost datacenter. Forecasts do not count a last resort as an answer.
     fn last_answers(&self, running: &[usize]) -> BTreeMap<String, Vec<String>> {
         let lookups = self.history.lookups_since(Duration::ZERO);
+        let is_running =
+            |dc: &&Datacenter| running.iter().any(|node| datacenter_name(*node) == **dc);
         let last = |dc: &usize| {
             let lookup: &LookupRecord = lookups.iter().rfind(|lookup| lookup.node == *dc).unwrap();
             let served = lookup.served_by.iter().filter(|_| !lookup.instances.is_empty());
-            (datacenter_name(*dc).to_string(), served.map(ToString::to_string).collect())
+            (
+                datacenter_name(*dc).to_string(),
+                served.filter(is_running).map(ToString::to_string).collect(),
+            )
         };
         running.iter().map(last).collect()
     }

@@ -68,8 +68,8 @@ is_denied() { # PORT; 52 and 56 mean that the proxy closed the connection
   curl -fsS --max-time 5 "http://127.0.0.1:$1/" && return 1
   case $? in 52 | 56) return 0 ;; *) return 1 ;; esac
 }
-all_healthy() {
-  [ "$(compose ps -q | xargs docker inspect -f '{{.State.Health.Status}}' | sort -u)" = healthy ]
+all_healthy() { # Only agents have a health check.
+  [ "$(compose ps -q | xargs docker inspect -f '{{with .State.Health}}{{.Status}}{{end}}' | sort -u | xargs)" = healthy ]
 }
 
 free_subnet() { # Drills use the networks below 10.128.
@@ -96,7 +96,7 @@ start_federation() { # FLAGS... PLAN
 
 start_federation
 for at in 1 2 3; do
-  for dc in dc1 dc2 dc3; do await "dc$at reaches $dc" get "$at" "catalog/nodes?dc=$dc"; done
+  for dc in dc1 dc2 dc3; do get "$at" "catalog/nodes?dc=$dc" >/dev/null; done
 done
 await "all containers are healthy" all_healthy
 put 1 'kv/greeting?dc=dc2' hello >/dev/null

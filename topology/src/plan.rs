@@ -167,7 +167,12 @@ impl TopologyPlan {
 
     /// Returns the built-in plan with this name.
     pub fn embedded(name: &str) -> Option<Result<Self, DocumentError>> {
-        EMBEDDED_PLANS.iter().find(|(known, _)| *known == name).map(|(_, text)| Self::parse(text))
+        Self::embedded_text(name).map(Self::parse)
+    }
+
+    /// Returns the file of the built-in plan with this name.
+    pub fn embedded_text(name: &str) -> Option<&'static str> {
+        EMBEDDED_PLANS.iter().find(|(known, _)| *known == name).map(|(_, text)| *text)
     }
 
     /// Returns the names of the built-in plans.

@@ -4,6 +4,8 @@
 //! DIR/docker-compose.yml    one network per datacenter, and a WAN for servers and gateways
 //! DIR/Dockerfile            adds the binary to an empty image, or to another one
 //! DIR/causeway              the binary
+//! DIR/libraries.tar         what a dynamically linked binary needs in an empty image
+//! DIR/plan.toml             the plan, for the job that waits until the federation answers
 //! DIR/authority/            certificate of the authority: /authority in every container
 //! DIR/dc1/server-1/         configuration, certificate and key: /config in its container
 //! ```
@@ -12,12 +14,14 @@
 //! federation.
 
 pub mod elf;
+mod image;
+pub mod program;
 pub mod project;
 pub mod subnet;
+pub mod wait;
 
 use std::{
-    fs, io,
-    os::unix::fs::PermissionsExt,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -31,7 +35,9 @@ use topology::{
 };
 
 use self::{
-    elf::Linkage,
+    image::ProjectImage,
+    program::ProgramError,
+    project::ProjectSettings,
     subnet::{HOSTS_MAX, Subnet},
 };
 use crate::processes::{
@@ -56,14 +62,7 @@ const DATA: &str = crate::processes::containers::DATA_DIR;
 
 /// File names in the output directory.
 const PROJECT_FILE: &str = "docker-compose.yml";
-const DOCKERFILE: &str = "Dockerfile";
-const PROGRAM: &str = "causeway";
-
-/// Docker's name for an image without files, which is sufficient for a static binary.
-const EMPTY_IMAGE: &str = "scratch";
-
-/// Limits the build context to the binary.
-const DOCKERIGNORE_TEXT: &str = "*\n!causeway\n";
+const PLAN_FILE: &str = "plan.toml";
 
 /// Who uses the containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +78,8 @@ pub enum Audience {
 #[derive(Debug, Clone)]
 pub struct RenderSettings {
     pub plan: TopologyPlan,
+    /// The file of the plan. With it, `docker-compose up -d` [waits](wait) until the federation answers.
+    pub plan_text: Option<String>,
     /// Output directory, new or empty.
     pub dir: PathBuf,
     /// The binary for the containers.
@@ -99,17 +100,8 @@ pub struct RenderSettings {
 pub enum RenderError {
     #[error(transparent)]
     Files(#[from] ProcessesError),
-    #[error("cannot read {path}")]
-    Program { path: PathBuf, source: io::Error },
-    #[error("{path} {reason}: specify the causeway binary for the containers with -binary")]
-    InvalidProgram { path: PathBuf, reason: &'static str },
-    /// The binary would not start in an image without other files.
-    #[error(
-        "{path} is dynamically linked and would not start in an otherwise empty image: specify a \
-         static binary with -binary (`make release` builds one), or for `topology render` an image \
-         that contains its libraries with -base"
-    )]
-    NotStatic { path: PathBuf },
+    #[error(transparent)]
+    Program(#[from] ProgramError),
     #[error(
         "proxies in containers reach other datacenters only through mesh gateways: add \
          mesh_gateways = 1 to the plan"
@@ -130,26 +122,19 @@ pub struct RenderedPlan {
 }
 
 pub fn render(settings: &RenderSettings) -> Result<RenderedPlan, RenderError> {
-    let RenderSettings { plan, dir, binary, base, subnet, audience, relayed, now } = settings;
+    let RenderSettings { plan, plan_text, dir, binary, base, subnet, audience, relayed, now } =
+        settings;
     let envoy_image = || format!("envoyproxy/envoy:v{}", ENVOY_VERSIONS[0]);
     let base =
         base.clone().or_else(|| (plan.mesh.program == ProxyProgram::Envoy).then(envoy_image));
-    let program =
-        fs::read(binary).map_err(|source| RenderError::Program { path: binary.clone(), source })?;
-    match elf::linkage(&program) {
-        Ok(Linkage::Dynamic) if base.is_none() => {
-            return Err(RenderError::NotStatic { path: binary.clone() });
-        }
-        Ok(_) => {}
-        Err(reason) => {
-            return Err(RenderError::InvalidProgram { path: binary.clone(), reason });
-        }
-    }
+    let image = ProjectImage::new(binary, base.as_deref())?;
+
     files::create_dir(dir).map_err(|source| ProcessesError::File { path: dir.clone(), source })?;
     let is_empty = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none());
     if !is_empty {
         return Err(ProcessesError::NotEmpty { path: dir.clone() }.into());
     }
+
     let layout = create_layout(plan, *subnet, dir)?;
     let issuer = CertificateIssuer::create(&dir.join("authority"), *now)?;
     let gossip_key = new_gossip_key();
@@ -172,23 +157,24 @@ pub fn render(settings: &RenderSettings) -> Result<RenderedPlan, RenderError> {
         write_config(&instance.dir, &services::render(instance))?;
     }
     create_proxy_dirs(&layout)?;
-    replace_file(&dir.join(DOCKERFILE), dockerfile(base.as_deref()).as_bytes())?;
-    replace_file(&dir.join(".dockerignore"), DOCKERIGNORE_TEXT.as_bytes())?;
-    replace_file(&dir.join(PROJECT_FILE), project::text(&layout, *subnet, *audience).as_bytes())?;
-    write_program(&dir.join(PROGRAM), &program)?;
-    Ok(RenderedPlan { layout, issuer })
-}
 
-fn dockerfile(base: Option<&str>) -> String {
-    let base = base.unwrap_or(EMPTY_IMAGE);
-    format!(
-        "ARG BASE={base}\nFROM ${{BASE}}\nCOPY causeway /causeway\nENTRYPOINT [\"/causeway\"]\n"
-    )
+    image.write(dir)?;
+    if let Some(text) = plan_text {
+        replace_file(&dir.join(PLAN_FILE), text.as_bytes())?;
+    }
+    let project = ProjectSettings {
+        image: &image.name(),
+        subnet: *subnet,
+        audience: *audience,
+        waits: plan_text.is_some(),
+    };
+    replace_file(&dir.join(PROJECT_FILE), project::text(&layout, project).as_bytes())?;
+    Ok(RenderedPlan { layout, issuer })
 }
 
 /// Creates the layout. Service instances and proxies get their own addresses after those of the
 /// nodes: a container that shares the network of another one loses it when that one stops.
-fn create_layout(
+pub fn create_layout(
     plan: &TopologyPlan,
     subnet: Subnet,
     dir: &Path,
@@ -233,15 +219,7 @@ fn configuration(node: &NodeLayout, layout: &FederationLayout, gossip_key: &str)
     config
 }
 
-fn write_program(path: &Path, program: &[u8]) -> Result<(), ProcessesError> {
-    let write = || {
-        fs::write(path, program)?;
-        fs::set_permissions(path, fs::Permissions::from_mode(0o755))
-    };
-    write().map_err(|source| ProcessesError::File { path: path.to_owned(), source })
-}
-
-/// Renders a plan into a temporary directory and starts its containers with a static binary. They
+/// Renders a plan into a temporary directory and starts its containers. They
 /// are not ready yet. `number` selects the subnet and should be unique on this machine. The link
 /// quality of the plan applies to packets in `relayed`.
 pub async fn start(
@@ -258,6 +236,7 @@ pub async fn start(
     let audience = Audience::Drill;
     let settings = RenderSettings {
         plan,
+        plan_text: None,
         dir: dir.clone(),
         binary,
         base: None,

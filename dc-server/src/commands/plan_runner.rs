@@ -25,25 +25,41 @@ pub(super) const FLAGS: fn() -> Vec<Flag> = cli::flags! {
     "plain" => "Run the agents without certificates, for comparison with other programs.",
 };
 
-/// Loads an embedded plan by name, or a plan file. `None` selects the default plan.
-pub(super) fn load_plan(name: Option<&str>) -> anyhow::Result<TopologyPlan> {
-    let name = name.unwrap_or(plan::DEFAULT_PLAN);
-    if let Some(plan) = TopologyPlan::embedded(name) {
-        return plan.with_context(|| format!("plan {name}"));
-    }
-    let text = fs::read(name).map(text::decode).with_context(|| {
-        let embedded = TopologyPlan::embedded_names().collect::<Vec<_>>().join(", ");
-        format!("cannot read plan {name} (embedded plans: {embedded})")
-    })?;
-    TopologyPlan::parse(&text).with_context(|| format!("plan {name}"))
+/// The text of an embedded plan or of a plan file.
+pub(super) struct PlanFile<'a> {
+    name: &'a str,
+    pub(super) text: String,
 }
 
-/// Like [`load_plan`], with the proxies of `-proxy`.
-pub(super) fn load_with_proxies(
-    name: Option<&str>,
+impl<'a> PlanFile<'a> {
+    /// `None` selects the default plan.
+    pub(super) fn read(name: Option<&'a str>) -> anyhow::Result<Self> {
+        let name = name.unwrap_or(plan::DEFAULT_PLAN);
+        if let Some(text) = TopologyPlan::embedded_text(name) {
+            return Ok(Self { name, text: text.to_owned() });
+        }
+        let text = fs::read(name).map(text::decode).with_context(|| {
+            let embedded = TopologyPlan::embedded_names().collect::<Vec<_>>().join(", ");
+            format!("cannot read plan {name} (embedded plans: {embedded})")
+        })?;
+        Ok(Self { name, text })
+    }
+
+    pub(super) fn parse(&self) -> anyhow::Result<TopologyPlan> {
+        TopologyPlan::parse(&self.text).with_context(|| format!("plan {}", self.name))
+    }
+}
+
+/// Loads an embedded plan by name, or a plan file. `None` selects the default plan.
+pub(super) fn load_plan(name: Option<&str>) -> anyhow::Result<TopologyPlan> {
+    PlanFile::read(name)?.parse()
+}
+
+/// Gives a plan the proxies of `-proxy`.
+pub(super) fn with_proxies(
+    mut plan: TopologyPlan,
     args: &ParsedArgs,
 ) -> anyhow::Result<TopologyPlan> {
-    let mut plan = load_plan(name)?;
     plan.mesh.program = match args.value("proxy") {
         None | Some("builtin") => ProxyProgram::BuiltIn,
         Some("envoy") if plan.mesh.is_empty() => {

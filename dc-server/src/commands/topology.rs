@@ -1,6 +1,7 @@
 //! `causeway topology`: runs a plan as local processes, renders it for containers, or shows it.
 
 mod down;
+mod render;
 mod show;
 
 use std::{fmt::Write, path::PathBuf, process::ExitCode, time::Duration};
@@ -8,15 +9,14 @@ use std::{fmt::Write, path::PathBuf, process::ExitCode, time::Duration};
 use anyhow::bail;
 use cli::{
     CliCommand,
-    flags::{self, ArgumentCount, Flag, ParsedArgs},
+    flags::{self, ArgumentCount, Flag},
     interrupt::Interrupt,
 };
 use drills::{
-    compose::{self, project, subnet},
     http_client::HttpClient,
     map,
     processes::{
-        Keep, LocalFederation, RelayScope,
+        Keep, LocalFederation,
         layout::{DNS_PORT, FederationLayout, GatewayLayout, WAN_PORT},
         progress::ProgressReporter,
         proxies::{ProxyLayout, UpstreamRoute},
@@ -24,7 +24,6 @@ use drills::{
     },
 };
 use host::log::output::{NonBlockingOutput, OutputTarget};
-use topology::plan::TopologyPlan;
 
 use crate::commands::{plan_runner, progress::StderrProgress};
 
@@ -52,19 +51,10 @@ Subcommands:
     show        Show the map of a plan
     up          Run a plan until Ctrl-C
     validate    Validate a plan
+    wait        Wait until the containers of a rendered plan answer
 
 Options:
 ";
-
-const RENDER_FLAGS: fn() -> Vec<Flag> = cli::flags! {
-    plan_runner::PROXY,
-    "dir=path" => "New or empty directory for the files.",
-    "format=name" => "Output format. Only compose (docker-compose) is supported.",
-    "binary=path" => "Path of the causeway binary for the containers. The default is this binary.",
-    "base=image" =>
-        "Image to add the binary to, with the libraries of a dynamically linked binary or a shell for script checks. The default is an empty image, for static binaries, or that of Envoy.",
-    "subnet=network" => "Private network for the containers. The default is 10.77.0.0/16.",
-};
 
 const SHOW_FLAGS: fn() -> Vec<Flag> = cli::flags! {
     "svg" => "Print an SVG image instead of text.",
@@ -89,7 +79,8 @@ fn help(args: &[String]) -> String {
 
 fn flags_of(subcommand: &str) -> Vec<Flag> {
     match subcommand {
-        "render" => RENDER_FLAGS(),
+        "render" => render::FLAGS(),
+        "wait" => vec![render::SUBNET],
         "show" => SHOW_FLAGS(),
         "down" => DOWN_FLAGS(),
         _ => plan_runner::FLAGS(),
@@ -109,7 +100,7 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
     let plan_name = args.positional.first().map(String::as_str);
     match subcommand {
         "up" => {
-            let plan = plan_runner::load_with_proxies(plan_name, &args)?;
+            let plan = plan_runner::with_proxies(plan_runner::load_plan(plan_name)?, &args)?;
             let interrupt = Interrupt::listen()?;
             up(
                 LocalFederation::start(plan_runner::run_config(&args, plan, executable))?,
@@ -117,10 +108,8 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
             )
             .await?;
         }
-        "render" => print!(
-            "{}",
-            render(&args, plan_runner::load_with_proxies(plan_name, &args)?, executable)?
-        ),
+        "render" => print!("{}", render::render(&args, plan_name, executable)?),
+        "wait" => render::wait(&args, plan_name).await?,
         "show" => print!("{}", show::show(&args, &plan_runner::load_plan(plan_name)?)?),
         "down" => match plan_name {
             None => print!("{}", down::down(args.value("dir")).await?),
@@ -130,32 +119,11 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
             let plan = plan_runner::load_plan(plan_name)?;
             println!("valid: {}", map::summary(&plan));
         }
-        other => bail!("unknown subcommand {other:?}: use down, render, show, up or validate"),
+        other => {
+            bail!("unknown subcommand {other:?}: use down, render, show, up, validate or wait")
+        }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Writes the files for containers, and returns instructions for them.
-fn render(args: &ParsedArgs, plan: TopologyPlan, executable: PathBuf) -> anyhow::Result<String> {
-    if let Some(other) = args.value("format").filter(|format| *format != "compose") {
-        bail!("invalid -format {other:?}: use compose");
-    }
-    let Some(dir) = args.value("dir") else {
-        bail!("-dir is missing: set a new or empty directory")
-    };
-    let subnet = args.value("subnet").map(str::parse).transpose()?;
-    let settings = compose::RenderSettings {
-        plan,
-        dir: PathBuf::from(dir),
-        binary: args.value("binary").map_or(executable, PathBuf::from),
-        base: args.value("base").map(str::to_owned),
-        subnet: subnet.unwrap_or(subnet::DEFAULT),
-        audience: compose::Audience::Users,
-        relayed: RelayScope::Off,
-        now: time::OffsetDateTime::now_utc(),
-    };
-    let rendered = compose::render(&settings)?;
-    Ok(project::instructions(&rendered.layout, dir))
 }
 
 async fn up(mut federation: LocalFederation, mut interrupt: Interrupt) -> anyhow::Result<()> {

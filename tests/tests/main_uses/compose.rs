@@ -1,4 +1,4 @@
-//! `topology render` writes a Compose project. `make containers` runs such a project in Docker.
+//! `topology render` writes a Compose project. `make compose` runs such a project in Docker.
 
 use std::{fs, process::Command};
 
@@ -8,9 +8,8 @@ use tests::harness::binary;
 fn the_project_of_three_datacenters_has_a_configuration_for_each_server() {
     let dir = tempfile::tempdir().unwrap();
     let project = dir.path().join("federation");
-    // The program under test may be dynamically linked, and then needs a base image.
     let rendered = Command::new(binary())
-        .args(["topology", "render", "-base=libraries"])
+        .args(["topology", "render"])
         .arg(format!("-dir={}", project.display()))
         .output()
         .unwrap();
@@ -23,6 +22,8 @@ fn the_project_of_three_datacenters_has_a_configuration_for_each_server() {
             let config = fs::read(project.join(dc).join(server).join("config.json")).unwrap();
             let config: serde_json::Value = serde_json::from_slice(&config).unwrap();
             assert_eq!((&config["datacenter"], &config["server"]), (&dc.into(), &true.into()));
+            assert_eq!(config["primary_datacenter"], "dc1");
         }
     }
+    assert_eq!(compose_file.matches("build:").count(), 1, "{compose_file}");
 }

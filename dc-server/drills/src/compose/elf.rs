@@ -1,15 +1,17 @@
 //! Tells from the ELF header whether a program needs a dynamic linker and libraries.
 
+use std::{ffi::OsStr, os::unix::ffi::OsStrExt, path::PathBuf};
+
 use object::{
     LittleEndian,
-    elf::{ELFMAG, FileHeader64, PT_INTERP},
+    elf::{ELFMAG, FileHeader64},
     read::elf::{FileHeader, ProgramHeader},
 };
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Linkage {
     Static,
-    Dynamic,
+    Dynamic { linker: PathBuf },
 }
 
 /// Returns how a program is linked, or why it is invalid.
@@ -17,45 +19,52 @@ pub fn linkage(program: &[u8]) -> Result<Linkage, &'static str> {
     if !program.starts_with(&ELFMAG) {
         return Err("is not a Linux program");
     }
-    match has_interpreter(program) {
-        Ok(false) => Ok(Linkage::Static),
-        Ok(true) => Ok(Linkage::Dynamic),
+    match interpreter(program) {
+        Ok(None) => Ok(Linkage::Static),
+        Ok(Some(path)) => Ok(Linkage::Dynamic { linker: OsStr::from_bytes(path).into() }),
         Err(_) => Err("is not a valid ELF file"),
     }
 }
 
-/// Tells whether a program header names a dynamic linker.
-fn has_interpreter(program: &[u8]) -> object::read::Result<bool> {
+/// Returns the path of the dynamic linker, if a program header names one.
+fn interpreter(program: &[u8]) -> object::read::Result<Option<&[u8]>> {
     let header = FileHeader64::<LittleEndian>::parse(program)?;
     let endian = header.endian()?;
     let headers = header.program_headers(endian, program)?;
-    Ok(headers.iter().any(|header| header.p_type(endian) == PT_INTERP))
+    headers.iter().find_map(|header| header.interpreter(endian, program).transpose()).transpose()
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use proptest::prelude::*;
 
     use super::*;
 
-    /// Creates an ELF file with program headers of these types.
-    fn program(kinds: &[u32]) -> Vec<u8> {
+    /// Creates an ELF file with program headers of these types. That of the type 3 names the dynamic linker `/no/ld.so`.
+    pub(in crate::compose) fn program(kinds: &[u32]) -> Vec<u8> {
+        const LINKER: &[u8] = b"/no/ld.so\0";
         let mut bytes = vec![0; 64];
         bytes[..7].copy_from_slice(b"\x7fELF\x02\x01\x01");
         bytes[32] = 64;
         bytes[54] = 56;
         bytes[56] = u8::try_from(kinds.len()).unwrap();
         for kind in kinds {
-            bytes.extend(kind.to_le_bytes());
-            bytes.extend([0; 52]);
+            let mut header = [0; 56];
+            header[..4].copy_from_slice(&kind.to_le_bytes());
+            header[8..16].copy_from_slice(&(64 + 56 * kinds.len() as u64).to_le_bytes());
+            header[32..40].copy_from_slice(&(LINKER.len() as u64).to_le_bytes());
+            bytes.extend(header);
         }
-        bytes
+        [&bytes, LINKER].concat()
     }
 
     #[test]
     fn dynamic_linker_is_recognised() {
         assert_eq!(linkage(&program(&[1, 2, 4])), Ok(Linkage::Static));
-        assert_eq!(linkage(&program(&[6, 3, 1])), Ok(Linkage::Dynamic));
+        assert_eq!(
+            linkage(&program(&[6, 3, 1])),
+            Ok(Linkage::Dynamic { linker: "/no/ld.so".into() })
+        );
         assert_eq!(linkage(b"#!/bin/sh\n"), Err("is not a Linux program"));
         let cut = &program(&[1, 2])[..100];
         assert_eq!(linkage(cut), Err("is not a valid ELF file"));

@@ -6,7 +6,11 @@ use expect_test::expect;
 
 use super::*;
 use crate::{
-    compose::subnet::DEFAULT,
+    compose::{
+        elf::tests::program,
+        image::{DOCKERFILE, LIBRARIES, PROGRAM},
+        subnet::DEFAULT,
+    },
     processes::{layout::NodeAddresses, process::CONFIG_FILE},
 };
 
@@ -22,11 +26,11 @@ servers = 1
 gateways = 1
 ";
 
-/// Header of a static binary.
+const PROJECT: ProjectSettings<'static> =
+    ProjectSettings { image: "test", subnet: DEFAULT, audience: Audience::Users, waits: true };
+
 fn static_binary() -> Vec<u8> {
-    let mut bytes = vec![0; 64];
-    bytes[..7].copy_from_slice(b"\x7fELF\x02\x01\x01");
-    bytes
+    program(&[1])
 }
 
 fn settings(dir: &Path) -> RenderSettings {
@@ -34,6 +38,7 @@ fn settings(dir: &Path) -> RenderSettings {
     fs::write(&binary, static_binary()).unwrap();
     RenderSettings {
         plan: TopologyPlan::parse(PLAN).unwrap(),
+        plan_text: Some(PLAN.to_owned()),
         dir: dir.join("out"),
         binary,
         base: None,
@@ -51,20 +56,23 @@ fn project_has_one_network_per_datacenter_and_a_wan() {
         |dc, node| DEFAULT.addresses(dc, node),
         Path::new("/nowhere"),
     );
-    let text = project::text(&layout, DEFAULT, Audience::Users);
+    let text = project::text(&layout, PROJECT);
     let services = &text[text.find("services:").unwrap()..];
     expect![[r#"
         services:
           a-server-1:
             <<: *node
             hostname: a-server-1
+            labels: { causeway.datacenter: "a" }
             volumes: ["./a/server-1:/config:ro", "./authority:/authority:ro", "a-server-1:/data"]
             networks:
               a: { ipv4_address: 10.77.1.10 }
               wan: { ipv4_address: 10.77.129.10 }
+            build: .
           a-client-1:
             <<: *node
             hostname: a-client-1
+            labels: { causeway.datacenter: "a" }
             volumes: ["./a/client-1:/config:ro", "./authority:/authority:ro", "a-client-1:/data"]
             networks:
               a: { ipv4_address: 10.77.1.11 }
@@ -72,6 +80,7 @@ fn project_has_one_network_per_datacenter_and_a_wan() {
           b-server-1:
             <<: *node
             hostname: b-server-1
+            labels: { causeway.datacenter: "b" }
             volumes: ["./b/server-1:/config:ro", "./authority:/authority:ro", "b-server-1:/data"]
             networks:
               b: { ipv4_address: 10.77.2.10 }
@@ -80,12 +89,31 @@ fn project_has_one_network_per_datacenter_and_a_wan() {
           b-gateway-1:
             <<: *node
             hostname: b-gateway-1
+            labels: { causeway.datacenter: "b" }
             command: ["gateway", "-config-file", "/config/config.json"]
             healthcheck: { disable: true }
             volumes: ["./b/gateway-1:/config:ro"]
             networks:
               b: { ipv4_address: 10.77.2.11 }
               wan: { ipv4_address: 10.77.130.11 }
+          # Makes `up -d` return when the federation answers. If it fails, see `docker-compose logs wait`.
+          wait:
+            <<: *node
+            command: ["topology", "wait", "-subnet=10.77.0.0/16", "/plan.toml"]
+            restart: "no"
+            stop_signal: SIGKILL
+            healthcheck: { disable: true }
+            volumes: ["./plan.toml:/plan.toml:ro"]
+            networks: ["a", "b"]
+            depends_on: ["a-server-1", "a-client-1", "b-server-1"]
+          # `docker-compose logs status` shows each change of `causeway status`.
+          status:
+            <<: *node
+            command: ["status", "-watch", "-http-addr=10.77.1.11:8500"]
+            stop_signal: SIGKILL
+            healthcheck: { disable: true }
+            networks: ["a"]
+            depends_on: { wait: { condition: service_completed_successfully } }
 
         volumes:
           a-server-1: {}
@@ -134,23 +162,44 @@ fn relayed_nodes_advertise_relay_addresses() {
 }
 
 #[test]
-fn dynamic_binary_needs_a_base_image() {
+fn a_binary_whose_libraries_are_missing_needs_a_base_image() {
     let temp = tempfile::tempdir().unwrap();
     let mut settings = settings(temp.path());
     fs::write(&settings.binary, "#!/bin/sh\n").unwrap();
     let error = render(&settings).unwrap_err().to_string();
     assert!(error.contains("is not a Linux program"), "{error}");
-    // One program header, which names the dynamic linker.
-    let mut binary = [static_binary(), vec![3, 0, 0, 0], vec![0; 52]].concat();
-    (binary[32], binary[54], binary[56]) = (64, 56, 1);
-    fs::write(&settings.binary, binary).unwrap();
+    // The header of the type 3 names a dynamic linker.
+    fs::write(&settings.binary, program(&[3])).unwrap();
     let error = render(&settings).unwrap_err().to_string();
-    assert!(error.contains("make release") && error.contains("-base"), "{error}");
+    assert!(error.contains("/no/ld.so") && error.contains("-base"), "{error}");
     assert!(!settings.dir.exists());
     settings.base = Some("debian:12".to_owned());
     render(&settings).unwrap();
     let dockerfile = fs::read_to_string(settings.dir.join(DOCKERFILE)).unwrap();
     assert!(dockerfile.starts_with("ARG BASE=debian:12\n"), "{dockerfile}");
+    assert!(!settings.dir.join(LIBRARIES).exists());
+}
+
+#[test]
+fn different_images_have_different_names() {
+    let temp = tempfile::tempdir().unwrap();
+    let binary = temp.path().join("program");
+    let name = |kinds: &[u32], base| {
+        fs::write(&binary, program(kinds)).unwrap();
+        ProjectImage::new(&binary, base).unwrap().name()
+    };
+    assert!(name(&[1], None).starts_with("causeway-topology:"));
+    assert_eq!(name(&[1], None), name(&[1], None));
+    assert_ne!(name(&[1], None), name(&[1, 1], None));
+    assert_ne!(name(&[1], None), name(&[1], Some("debian:12")));
+}
+
+#[test]
+fn servers_have_the_label_of_the_datacenter_at_their_site() {
+    let plan = TopologyPlan::embedded("global").unwrap().unwrap();
+    let text = project::text(&create_layout(&plan, DEFAULT, Path::new("/run")).unwrap(), PROJECT);
+    let labelled = "hostname: global-server-4\n    labels: { causeway.datacenter: \"dc1\" }";
+    assert!(text.contains(labelled), "{text}");
 }
 
 /// Returns the configuration of nodes and gateways with labels instead of addresses, without paths
@@ -222,34 +271,37 @@ fn containers_and_processes_get_the_same_configuration() {
 fn only_mesh_gateways_connect_the_proxies_of_datacenters() {
     let mut plan = TopologyPlan::embedded("mesh").unwrap().unwrap();
     let layout = create_layout(&plan, DEFAULT, Path::new("/run")).unwrap();
-    let text = project::text(&layout, DEFAULT, Audience::Users);
+    let text = project::text(&layout, PROJECT);
     let services = &text[text.find("  dc1-sidecar-web-1:").unwrap()..];
     let services = services[..services.find("  dc2-server-1:").unwrap()].lines();
     let unindented: String = services.map(|line| format!("{}\n", &line[2..])).collect();
     expect_test::expect![[r#"
-          dc1-sidecar-web-1:
-            <<: *node
-            hostname: dc1-sidecar-web-1
-            command: ["connect", "proxy", "-sidecar-for=web-1", "-http-addr=10.77.1.11:8500"]
-            healthcheck: { disable: true }
-            networks:
-              dc1: { ipv4_address: 10.77.1.14 }
-            ports: ["127.0.0.1:10001:10001", "127.0.0.1:10002:10002"]
-          dc1-sidecar-db-1:
-            <<: *node
-            hostname: dc1-sidecar-db-1
-            command: ["connect", "proxy", "-sidecar-for=db-1", "-http-addr=10.77.1.11:8500"]
-            healthcheck: { disable: true }
-            networks:
-              dc1: { ipv4_address: 10.77.1.15 }
-          dc1-mesh-gateway-1:
-            <<: *node
-            hostname: dc1-mesh-gateway-1
-            command: ["connect", "gateway", "-proxy-id=mesh-gateway-1", "-http-addr=10.77.1.11:8500", "-bind-address=0.0.0.0:8443"]
-            healthcheck: { disable: true }
-            networks:
-              dc1: { ipv4_address: 10.77.1.16 }
-              wan: { ipv4_address: 10.77.129.16 }
+        dc1-sidecar-web-1:
+          <<: *node
+          hostname: dc1-sidecar-web-1
+          labels: { causeway.datacenter: "dc1" }
+          command: ["connect", "proxy", "-sidecar-for=web-1", "-http-addr=10.77.1.11:8500"]
+          healthcheck: { disable: true }
+          networks:
+            dc1: { ipv4_address: 10.77.1.14 }
+          ports: ["127.0.0.1:10001:10001", "127.0.0.1:10002:10002"]
+        dc1-sidecar-db-1:
+          <<: *node
+          hostname: dc1-sidecar-db-1
+          labels: { causeway.datacenter: "dc1" }
+          command: ["connect", "proxy", "-sidecar-for=db-1", "-http-addr=10.77.1.11:8500"]
+          healthcheck: { disable: true }
+          networks:
+            dc1: { ipv4_address: 10.77.1.15 }
+        dc1-mesh-gateway-1:
+          <<: *node
+          hostname: dc1-mesh-gateway-1
+          labels: { causeway.datacenter: "dc1" }
+          command: ["connect", "gateway", "-proxy-id=mesh-gateway-1", "-http-addr=10.77.1.11:8500", "-bind-address=0.0.0.0:8443"]
+          healthcheck: { disable: true }
+          networks:
+            dc1: { ipv4_address: 10.77.1.16 }
+            wan: { ipv4_address: 10.77.129.16 }
     "#]].assert_eq(&unindented);
     plan.mesh.gateways = 0;
     let error = create_layout(&plan, DEFAULT, Path::new("/run")).unwrap_err();

@@ -26,6 +26,9 @@ pub(crate) const DATA_DIR: &str = "/data";
 /// Environment variable with the image name, which is unique per run.
 pub(crate) const IMAGE: &str = "CAUSEWAY_IMAGE";
 
+/// The label that tells a drill in which datacenter a container runs.
+pub(crate) const DATACENTER_LABEL: &str = "causeway.datacenter";
+
 /// Timeout of a command. Building the image and creating a dozen containers takes long.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -151,13 +154,8 @@ impl ComposeProject {
         self.compose(&["down", "--volumes", "--rmi", "all"]).await
     }
 
-    /// Runs Compose, as a Docker plugin or as a separate program.
     async fn compose(&self, args: &[&str]) -> Result<(), ProcessesError> {
-        let plugin = docker(["compose", "version"]).await.is_ok();
-        let mut command = Command::new(if plugin { ENGINE } else { "docker-compose" });
-        if plugin {
-            command.arg("compose");
-        }
+        let mut command = compose_command().await;
         command.args(["--project-name", &self.name]).args(args).current_dir(&self.dir);
         command.env(IMAGE, &self.name);
         run_command(&mut command).await.map(drop).map_err(engine_error)
@@ -199,6 +197,16 @@ fn is_gone(dir: &Path) -> bool {
 
 /// With `DOCKER_HOST=ssh://…`, each command is a new SSH connection, and sshd drops them above ten.
 pub(crate) const CONCURRENT_COMMANDS_MAX: usize = 4;
+
+/// Returns the command that runs Compose, as a Docker plugin or as a separate program.
+pub(crate) async fn compose_command() -> Command {
+    if docker(["compose", "version"]).await.is_err() {
+        return Command::new("docker-compose");
+    }
+    let mut command = Command::new(ENGINE);
+    command.arg("compose");
+    command
+}
 
 /// Runs `docker` and returns its output.
 pub(crate) async fn docker<'a>(args: impl IntoIterator<Item = &'a str>) -> io::Result<String> {

@@ -29,6 +29,10 @@ use crate::processes::{containers::NodeContainer, disk_stall::DiskStall};
 /// Tells an agent to exit when its standard input closes.
 pub const PARENT_PIPE: &str = "CAUSEWAY_PARENT_PIPE";
 
+/// The container image sets these variables for the one agent of a container. The nodes of a test federation in that image
+/// would otherwise share its directories and the socket of its health check.
+const IMAGE_VARIABLES: [&str; 2] = ["CAUSEWAY_IMAGE", "CAUSEWAY_HEALTH_SOCKET"];
+
 /// Asks the kernel to resume this process, should it be suspended, when its parent exits. Must be
 /// called from the main thread.
 ///
@@ -95,6 +99,9 @@ impl ChildProcess {
         let mut command: Command = programs::command(binary);
         command.args(&program.arguments);
         command.env(PARENT_PIPE, "1").stdin(Stdio::piped());
+        for name in IMAGE_VARIABLES {
+            command.env_remove(name);
+        }
         Self::start(command, None, program)
     }
 

@@ -13,7 +13,7 @@ use topology::{
 };
 
 use crate::{
-    http_client::{HttpClient, HttpError},
+    http_client::{HttpClient, HttpError, ensure_success},
     processes::{
         layout::{FederationLayout, NodeLayout},
         proxies::UpstreamRoute,
@@ -43,6 +43,25 @@ pub async fn check(client: &HttpClient, layout: &FederationLayout) -> (bool, Str
     }
 }
 
+/// Checks only the agents, and that each datacenter forwards requests to all others. Returns what is missing.
+pub(crate) async fn check_federation(
+    client: &HttpClient,
+    layout: &FederationLayout,
+) -> Result<(), String> {
+    let datacenters = &layout.datacenters();
+    let checks = stream::iter(&layout.nodes).map(|node| async move {
+        check_datacenter(client, layout, node).await?;
+        check_wan(client, layout, node).await?;
+        for dc in datacenters {
+            let path = format!("/v1/catalog/services?dc={dc}");
+            ensure_success(client.get(node.http(), &path, ANSWER_TIMEOUT).await)
+                .map_err(|reason| format!("{} gets no answer from {dc}: {reason}", node.label()))?;
+        }
+        Ok(())
+    });
+    checks.buffered(QUERIES_MAX).try_collect().await
+}
+
 /// Returns an upstream that does not respond although it is allowed, or the other way round.
 async fn check_routes(layout: &FederationLayout) -> Result<(), String> {
     let client = &HttpClient::without_reuse();
@@ -63,20 +82,38 @@ async fn check_node(
     layout: &FederationLayout,
     node: &NodeLayout,
 ) -> Result<(), String> {
-    let lan = layout.datacenter(&node.dc).map(|other| other.name.to_string());
-    check_members(client, node, "/v1/agent/members", lan.collect()).await?;
-    // Checked after the members, because an agent that knows no server yet would log an error.
-    match knows_leader(client, node).await {
-        None => return Err(no_answer(node)),
-        Some(false) => return Err(format!("{} has no leader yet", node.label())),
-        Some(true) => (),
-    }
+    check_datacenter(client, layout, node).await?;
     if let Some(instance) = failing_instance(client, layout, node).await {
         return Err(format!("{instance} is not healthy yet"));
     }
     if let Some(service) = missing_service(client, layout, node).await {
         return Err(format!("{} does not resolve {service} yet", node.label()));
     }
+    check_wan(client, layout, node).await
+}
+
+/// Checks that a node knows all members of its datacenter, and a leader.
+async fn check_datacenter(
+    client: &HttpClient,
+    layout: &FederationLayout,
+    node: &NodeLayout,
+) -> Result<(), String> {
+    let lan = layout.datacenter(&node.dc).map(|other| other.name.to_string());
+    check_members(client, node, "/v1/agent/members", lan.collect()).await?;
+    // Checked after the members, because an agent that knows no server yet would log an error.
+    match knows_leader(client, node).await {
+        None => Err(no_answer(node)),
+        Some(false) => Err(format!("{} has no leader yet", node.label())),
+        Some(true) => Ok(()),
+    }
+}
+
+/// Checks that a server knows all servers of the federation.
+async fn check_wan(
+    client: &HttpClient,
+    layout: &FederationLayout,
+    node: &NodeLayout,
+) -> Result<(), String> {
     if node.role == NodeRole::Client {
         return Ok(());
     }

@@ -103,7 +103,7 @@ pub(super) fn parse_for_plan(
         Some(name) => name.to_owned(),
         None => DrillScript::plan_of(&task.text).with_context(drill)?,
     };
-    let mut plan = plan_runner::load_with_proxies(Some(&plan_name), args)?;
+    let mut plan = plan_runner::with_proxies(plan_runner::load_plan(Some(&plan_name))?, args)?;
     DrillScript::adapt_plan(&task.text, &mut plan).with_context(drill)?;
     let dc = target_datacenter(args, &plan)?;
     let script = DrillScript::parse(&task.name, &task.text, ScriptContext::of_plan(&plan, &dc));

@@ -75,6 +75,7 @@ fn agents_accept_the_configuration_of_containers() {
     fs::write(&binary, header).unwrap();
     let settings = compose::RenderSettings {
         plan: TopologyPlan::parse(PLAN).unwrap(),
+        plan_text: None,
         dir: temp.path().join("out"),
         binary,
         base: None,

@@ -3,6 +3,7 @@
 //! No folder uses one further up. What a running server does is in the crate `server`.
 //!
 //! ```text
+//! entrypoint    in the container image, runs commands of other programs
 //! commands/     commands that run something themselves: agent, gateway, drill, proxies
 //! node/         builds and runs a node; certificates of client agents; export of telemetry
 //! config/       settings from files and flags
@@ -14,4 +15,5 @@ pub mod auto_join;
 pub mod commands;
 pub mod config;
 pub mod data_dir;
+pub mod entrypoint;
 pub mod node;

@@ -3,7 +3,7 @@
 use std::{env, io, process::ExitCode};
 
 use cli::{Io, StartContext, account::IMAGE, release::Revision, terminal::Terminal};
-use dc_server::{commands::COMMANDS, config::environment};
+use dc_server::{commands::COMMANDS, config::environment, entrypoint};
 
 /// Responses are built from many small allocations, which are cheaper with this allocator.
 #[global_allocator]
@@ -28,6 +28,10 @@ fn main() -> ExitCode {
             date: option_env!("CAUSEWAY_BUILD_DATE").filter(|date| !date.is_empty()),
         },
     };
+    if let Some(code) = entrypoint::run_other_program(&start) {
+        return code;
+    }
+
     let mut input = io::stdin();
     let mut out = io::stdout();
     let mut err = io::stderr();

@@ -235,7 +235,21 @@ def owners(project: Project) -> None:
     assert project.run("find other server client/notes ! -user 0") == ""
 
 
-SCENARIOS = {it.__name__: it for it in (page, new_address, command_line, mounted, environment, without_secret, owners)}
+def other_programs(project: Project) -> None:
+    """The entrypoint runs a command that is not one of Causeway, or says which image has the program."""
+    run = "docker run --rm --network none"
+    with_shell = f"{run} -v {ROOT}/target/tools/busybox/busybox:/bin/sh:ro"
+    assert project.run(f"{with_shell} {IMAGE} sh -c 'consul version; echo $?'").endswith("\n0")
+    assert project.attempt(f"{with_shell} {IMAGE} sh -c 'exit 3'").returncode == 3
+    assert "-shell has sh" in project.attempt(f"{run} {IMAGE} sh -c true").stdout
+    for typed in (f"{IMAGE} consul sh", f"--entrypoint consul {IMAGE} sh", f"{IMAGE} agnet"):
+        assert " has no command " in project.attempt(f"{with_shell} {typed}").stdout, typed
+
+
+SCENARIOS = {
+    it.__name__: it
+    for it in (page, new_address, command_line, mounted, environment, without_secret, owners, other_programs)
+}
 
 
 def run_scenario(directory: Path) -> None:

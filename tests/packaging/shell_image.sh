@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tests the image with a shell: health checks with curl and wget, and an entrypoint that is a script. Part of
+# Tests the image with a shell: health checks with curl and wget, and scripts as entrypoint and as command. Part of
 # tests/packaging/run.sh. Needs Docker with Compose, and mmdebstrap. Uses only an internal network.
 #
 #   tests/packaging/shell_image.sh BINARY
@@ -55,5 +55,6 @@ for service in server script client; do
   docker top "$container" -o uid,pid,args | grep -E '^ *100 .* agent' >/dev/null || fail "$service does not run as consul"
 done
 [ "$(compose exec -T server consul kv get greeting)" = hello ] || fail "the script did not store its key"
+[ "$(docker wait "$(compose ps --all --quiet job)")" = 0 ] || fail "the command sh -c did not run"
 [ "$(docker wait "$(docker stop "$(compose ps --quiet script)")")" = 0 ] || fail "docker stop did not end the agent cleanly"
 echo "the image with a shell runs health checks with curl and wget, and starts an agent from a script"

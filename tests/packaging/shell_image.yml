@@ -20,6 +20,11 @@ services:
         until curl -fsS -X PUT -d hello http://server:8500/v1/kv/greeting; do sleep 1; done
         exec consul agent -data-dir=/consul/data -retry-join=server -bind="$$(hostname -i)"
 
+  # The entrypoint runs a command that is not one of Causeway.
+  job:
+    <<: *agent
+    command: sh -c 'until consul kv put -http-addr=server:8500 job done; do sleep 1; done'
+
   client:
     <<: *agent
     command: agent -retry-join=server

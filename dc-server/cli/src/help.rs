@@ -53,6 +53,12 @@ pub(super) fn without_command(start: &StartContext, io: &mut Io<'_>) -> io::Resu
     Ok(if group.is_some() { 1 } else { COMMAND_NOT_FOUND })
 }
 
+/// Tells whether a command of this program or of Consul begins with the word.
+pub fn is_first_word(start: &StartContext, word: &str) -> bool {
+    let is_unsupported = UNSUPPORTED.iter().any(|(command, _)| *command == word);
+    word == "help" || is_unsupported || subcommands(start, None).contains_key(word)
+}
+
 /// Prefers the commands whose group was left out, as in `drain` for `federation drain`, to a similar name.
 fn suggestion(start: &StartContext, group: Option<&str>, name: &str) -> Option<String> {
     let commands = start.all_commands().map(|command| command.name);

@@ -481,9 +481,14 @@ fn external_crates_are_used_only_by_their_owners() {
 
 #[test]
 fn other_programs_start_without_the_secrets_of_the_agent() {
-    // These execute Causeway itself again.
-    const EXEMPT: [&str; 4] =
-        ["src/programs.rs", "cli/src/account.rs", "lock/watchdog.rs", "envoy/supervisor.rs"];
+    // These execute Causeway itself again, or the command of a container, which may start it.
+    const EXEMPT: [&str; 5] = [
+        "src/programs.rs",
+        "cli/src/account.rs",
+        "src/entrypoint.rs",
+        "lock/watchdog.rs",
+        "envoy/supervisor.rs",
+    ];
     let mut violations = Vec::new();
     for source in sources() {
         let path = &source.path;

@@ -2,10 +2,12 @@
 //!
 //! ```text
 //!   container, discovery, members    what runs where
+//!   warnings                         what real datacenters would not share, and misspelled labels
 //!   actions                          what a fault means for these containers
 //!   journal, lock                    how to undo it, also after a crash
 //!   injection, startup               doing and undoing it
 //!   inspection                       checking that it stays in place, and counting its packets
+//!   health                           whether a container is healthy again
 //! ```
 //!
 //! The containers of the projects are only stopped, paused and started, and never removed or created.
@@ -13,6 +15,7 @@
 mod actions;
 mod container;
 mod discovery;
+mod health;
 mod injection;
 mod inspection;
 mod journal;
@@ -21,6 +24,7 @@ mod members;
 #[cfg(test)]
 pub(super) mod sample;
 mod startup;
+mod warnings;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,11 +38,12 @@ use tokio::time::Instant;
 
 use self::{
     actions::Action,
+    health::PassedChecks,
     injection::ActiveFault,
     inspection::attach_companions,
     journal::JournalEntry,
     lock::LockedProjects,
-    members::{CompanionNeed, DATACENTER_LABEL, Member},
+    members::{CompanionNeed, Member},
 };
 use super::{
     ApplicationError,
@@ -47,7 +52,10 @@ use super::{
     prober::PlacedProbe,
     target::{ApplicationLayout, ClearedFault, FaultTarget, Obstacle, TargetEvent},
 };
-use crate::{drill::script::DrillFault, processes::progress::ProgressReporter};
+use crate::{
+    drill::script::DrillFault,
+    processes::{containers::DATACENTER_LABEL, progress::ProgressReporter},
+};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -104,6 +112,8 @@ pub struct ComposeTarget {
     active: BTreeMap<usize, ActiveFault>,
     /// What the containers have done since the last call of `inspect`.
     events: Vec<TargetEvent>,
+    /// Since the end of the last fault.
+    passed_checks: PassedChecks,
 }
 
 impl ComposeTarget {
@@ -168,6 +178,7 @@ impl ComposeTarget {
             members: found.members,
             active: BTreeMap::new(),
             events: Vec::new(),
+            passed_checks: PassedChecks::default(),
         };
         let report = |line: &str| config.progress.step(line);
         for entry in entries {
@@ -240,6 +251,8 @@ impl FaultTarget for ComposeTarget {
     ) -> Result<(), ApplicationError> {
         self.refresh().await?;
         self.events.clear();
+        // What an earlier drill of the same command has left stopped is no result of this one.
+        self.members.iter_mut().for_each(|member| member.should_run = false);
         // An earlier drill of the same command may just have restarted containers.
         self.layout.started_by =
             self.layout.started_by.max(discovery::start_deadline(&self.members));
@@ -294,6 +307,7 @@ impl FaultTarget for ComposeTarget {
         report: &dyn Fn(&str),
     ) -> Result<ClearedFault, ApplicationError> {
         self.count_packets().await;
+        self.passed_checks = PassedChecks::default();
         let Some(active) = self.active.remove(&number) else { return Ok(ClearedFault::default()) };
         let evidence = Some(self.evidence(&active));
         let overhead =
@@ -320,16 +334,21 @@ impl FaultTarget for ComposeTarget {
             self.locate().await?;
         }
         self.check_faults().map_err(ApplicationError::FaultEnded)?;
+
+        if self.active.is_empty() {
+            let expected = self.members.iter().filter(|it| it.must_recover() && it.was_healthy);
+            self.passed_checks.check(expected.map(|member| &member.container)).await;
+        }
         Ok(std::mem::take(&mut self.events))
     }
 
     fn not_recovered(&self) -> Vec<String> {
-        let expected =
-            self.members.iter().enumerate().filter(|(_, it)| it.place.is_some() && it.should_run);
+        let expected = self.members.iter().enumerate().filter(|(_, it)| it.must_recover());
         let problems = expected.filter_map(|(index, Member { container, was_healthy, .. })| {
-            let state = match container.health() {
+            let state = match self.passed_checks.problem(container) {
+                _ if container.has_finished() => return None,
                 _ if !container.is_running() => "not running",
-                Some(health) if *was_healthy && health != "healthy" => health,
+                Some(health) if *was_healthy => health,
                 Some(_) | None => return None,
             };
             Some(format!("{} is {state}", members::title(&self.members, index)))
@@ -337,8 +356,14 @@ impl FaultTarget for ComposeTarget {
         problems.collect()
     }
 
+    fn finished_jobs(&self) -> Vec<String> {
+        let all = self.members.iter().enumerate();
+        let finished = all.filter(|(_, it)| it.must_recover() && it.container.has_finished());
+        finished.map(|(index, _)| members::title(&self.members, index)).collect()
+    }
+
     async fn not_returned(&self) -> Vec<String> {
-        let expected = self.members.iter().filter(|it| it.place.is_some() && it.should_run);
+        let expected = self.members.iter().filter(|member| member.must_recover());
         startup::not_returned(&self.projects, &Vec::from_iter(expected.map(Member::id))).await
     }
 }

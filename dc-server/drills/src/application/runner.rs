@@ -51,6 +51,9 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// How long the observers get for their next answers.
+const OBSERVE_MIN: Duration = Duration::from_secs(2);
+
 /// Each inspection starts a process.
 const INSPECT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -165,8 +168,13 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
         Ok(measured_from)
     }
 
-    async fn finish(self, measured_from: Duration) -> ApplicationHistory {
+    async fn finish(mut self, measured_from: Duration) -> ApplicationHistory {
         let ended = self.start.elapsed();
+        self.notes.extend(self.target.finished_jobs().iter().map(|name| {
+            format!(
+                "{name} has exited with code 0, so the drill took it for a job that has finished."
+            )
+        }));
         let seen = self.observer.stop().await;
         if self.probers.iter().any(|prober| prober.probe.data.is_some()) {
             self.terminal.report("listing the records");

@@ -99,6 +99,11 @@ pub trait FaultTarget {
     /// Returns what was not as it was before the faults, at the last inspection.
     fn not_recovered(&self) -> Vec<String>;
 
+    /// Returns what has ended with success since the first fault, and is therefore not expected to run again.
+    fn finished_jobs(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Says what has not come back after the faults, for a drill that does not wait for the recovery.
     fn not_returned(&self) -> impl Future<Output = Vec<String>>;
 }

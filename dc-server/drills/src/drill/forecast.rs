@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use answers::forecast::{Answers, FailoverReport};
+use answers::forecast::{Answers, FailoverReport, PendingReturn};
 use serde_json::json;
 use topology::Datacenter;
 
@@ -91,12 +91,12 @@ pub(crate) fn predictions(
 }
 
 /// Describes the first lookups in a report that are about to move back to a datacenter whose instances are healthy again.
-pub(crate) fn pending_return(report: &FailoverReport) -> Option<String> {
+pub(crate) fn pending_return(report: &FailoverReport) -> Option<PendingReturn> {
     report.services.iter().find_map(|service| {
         service.callers.iter().find_map(|caller| {
             let pending = caller.answers.pending_return.as_ref()?;
             let text = format!("{} in {}: {}", service.service, caller.datacenter, pending.text);
-            pending.incomplete.is_empty().then_some(text)
+            pending.incomplete.is_empty().then(|| PendingReturn { text, ..pending.clone() })
         })
     })
 }

@@ -7,6 +7,7 @@ use std::{
     fs, io,
     net::IpAddr,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use serde::Deserialize;
@@ -22,6 +23,9 @@ const SERVICE_FILTER: &str = "--filter=label=com.docker.compose.oneoff=False";
 
 /// A container may be removed between the two commands that list containers.
 const LIST_TRIES: usize = 3;
+
+/// The exit code after `SIGKILL`.
+const KILLED: i64 = 137;
 
 /// Names of the program in containers.
 const PROGRAMS: [&str; 2] = ["causeway", "consul"];
@@ -40,6 +44,8 @@ pub(super) struct Container {
     #[serde(default)]
     pub(super) image: String,
     pub(super) state: ContainerState,
+    #[serde(default)]
+    pub(super) mounts: Vec<Mount>,
     config: Config,
     host_config: HostConfig,
     network_settings: NetworkSettings,
@@ -62,6 +68,29 @@ pub(super) struct ContainerState {
 #[serde(rename_all = "PascalCase")]
 struct Health {
     status: String,
+    /// The last checks, the oldest first.
+    log: Option<Vec<HealthResult>>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct HealthResult {
+    end: String,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Mount {
+    #[serde(rename = "Type")]
+    kind: String,
+    /// The name of a volume.
+    #[serde(default)]
+    name: String,
+    /// The path on the host.
+    #[serde(default)]
+    source: String,
+    #[serde(rename = "RW")]
+    pub(super) is_writable: bool,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -69,12 +98,33 @@ struct Health {
 struct Config {
     labels: BTreeMap<String, String>,
     env: Option<Vec<String>>,
+    healthcheck: Option<HealthCheck>,
+    /// The command that runs scripts, if the image has set one.
+    shell: Option<Vec<String>>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct HealthCheck {
+    /// `CMD` and a command, `CMD-SHELL` and a script, or `NONE`.
+    test: Option<Vec<String>>,
+    /// In nanoseconds; 0 stands for Docker's default.
+    #[serde(default)]
+    timeout: u64,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct HostConfig {
     network_mode: String,
+    #[serde(default)]
+    restart_policy: RestartPolicy,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct RestartPolicy {
+    name: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -104,6 +154,10 @@ pub(super) enum CausewayProcess {
 impl Container {
     pub(super) fn label(&self, name: &str) -> Option<&str> {
         self.config.labels.get(name).map(String::as_str)
+    }
+
+    pub(super) fn label_names(&self) -> impl Iterator<Item = &str> {
+        self.config.labels.keys().map(String::as_str)
     }
 
     pub(super) fn service(&self) -> &str {
@@ -136,15 +190,50 @@ impl Container {
         self.state.running
     }
 
+    /// Tells whether it is a job that has done its work: it has exited with 0, and is not meant to run permanently, or
+    /// Docker is about to run it again.
+    pub(super) fn has_finished(&self) -> bool {
+        let policy = self.host_config.restart_policy.name.as_str();
+        let is_permanent = matches!(policy, "always" | "unless-stopped");
+        !self.is_running() && self.state.exit_code == 0 && (!is_permanent || self.state.restarting)
+    }
+
     /// Returns its description after it has been removed.
     pub(super) fn removed(&self) -> Self {
-        let state = ContainerState { running: false, paused: false, ..self.state.clone() };
+        // A container that was removed while it ran has not finished its work.
+        let exit_code = if self.is_running() { KILLED } else { self.state.exit_code };
+        let state = ContainerState {
+            running: false,
+            restarting: false,
+            paused: false,
+            exit_code,
+            ..self.state.clone()
+        };
         Self { state, network_settings: NetworkSettings::default(), ..self.clone() }
     }
 
     /// `None` without a health check.
     pub(super) fn health(&self) -> Option<&str> {
         self.state.health.as_ref().map(|health| health.status.as_str())
+    }
+
+    /// Returns when Docker last ran its health check.
+    pub(super) fn checked_at(&self) -> Option<&str> {
+        Some(&self.state.health.as_ref()?.log.as_ref()?.last()?.end)
+    }
+
+    /// Returns the command of its health check, and the timeout if the check has set one.
+    pub(super) fn health_check(&self) -> Option<(Vec<&str>, Option<Duration>)> {
+        let HealthCheck { test, timeout } = self.config.healthcheck.as_ref()?;
+        let (kind, words) = test.as_ref()?.split_first()?;
+        let mut command = match (kind.as_str(), &self.config.shell) {
+            ("CMD", _) => Vec::new(),
+            ("CMD-SHELL", Some(shell)) => shell.iter().map(String::as_str).collect(),
+            ("CMD-SHELL", None) => vec!["/bin/sh", "-c"],
+            _ => return None,
+        };
+        command.extend(words.iter().map(String::as_str));
+        Some((command, (*timeout > 0).then(|| Duration::from_nanos(*timeout))))
     }
 
     pub(super) fn started_at(&self) -> Option<OffsetDateTime> {
@@ -178,6 +267,20 @@ impl Container {
         match docker(["top", &self.id, "-o", "pid,args"]).await {
             Ok(processes) => processes.lines().find_map(causeway_process),
             Err(_) => causeway_process(&format!("1 {} {}", self.path, self.args.join(" "))),
+        }
+    }
+}
+
+impl Mount {
+    /// Returns the volume or the path whose files both mounts show.
+    pub(super) fn overlap<'a>(&'a self, other: &'a Self) -> Option<&'a str> {
+        let contains =
+            |outer: &Self, inner: &Self| Path::new(&inner.source).starts_with(&outer.source);
+        match (self.kind.as_str(), other.kind.as_str()) {
+            ("volume", "volume") if self.name == other.name => Some(&self.name),
+            ("bind", "bind") if contains(self, other) => Some(&other.source),
+            ("bind", "bind") if contains(other, self) => Some(&self.source),
+            _ => None,
         }
     }
 }
@@ -265,7 +368,25 @@ fn project_of<'a>(line: &'a str, path: &Path) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::application::compose::sample;
+
+    #[test]
+    fn only_a_container_that_need_not_keep_running_can_finish() {
+        let has_finished = |policy: &str, code: u8, is_restarting: bool| {
+            let state =
+                json!({ "Running": is_restarting, "Restarting": is_restarting, "ExitCode": code });
+            let host_config = json!({ "RestartPolicy": { "Name": policy } });
+            sample::container(json!({ "State": state, "HostConfig": host_config })).has_finished()
+        };
+        for policy in ["", "no", "on-failure"] {
+            assert!(has_finished(policy, 0, false) && !has_finished(policy, 1, false), "{policy}");
+        }
+        assert!(has_finished("always", 0, true));
+        assert!(!has_finished("always", 1, true) && !has_finished("unless-stopped", 0, false));
+    }
 
     #[test]
     fn agents_are_recognised_by_their_process() {

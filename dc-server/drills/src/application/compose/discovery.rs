@@ -1,9 +1,6 @@
 //! Finds out what runs in the projects, and in which datacenter.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::time::Duration;
 
 use futures::{StreamExt, future::join_all, stream};
 use time::OffsetDateTime;
@@ -13,14 +10,15 @@ use topology::Datacenter;
 use super::{
     container::{self, Container},
     inspection::attach_companions,
-    members::{self, CompanionNeed, DATACENTER_LABEL, Member},
+    members::{self, CompanionNeed, Member},
+    warnings,
 };
 use crate::{
     application::{
         ApplicationError, agent::AgentError, companion::image::CompanionImage,
         target::ApplicationLayout,
     },
-    processes::containers::CONCURRENT_COMMANDS_MAX,
+    processes::containers::{CONCURRENT_COMMANDS_MAX, DATACENTER_LABEL},
 };
 
 /// How long an application may need after the start of its last container.
@@ -136,25 +134,6 @@ fn unplaced_agent(member: &Member, error: &AgentError) -> ApplicationError {
     ApplicationError::Agent { agent: member.name.clone(), reason }
 }
 
-/// Warns of names that Docker's DNS resolves to containers in several datacenters.
-fn shared_aliases(members: &[Member]) -> Option<String> {
-    let mut places: BTreeMap<(&str, &str), BTreeSet<&Datacenter>> = BTreeMap::new();
-    for member in members.iter().filter(|member| member.has_run) {
-        for alias in member.container.aliases() {
-            places.entry(alias).or_default().extend(&member.place);
-        }
-    }
-    let shared = places.iter().filter(|(_, datacenters)| datacenters.len() > 1);
-    let shared = Vec::from_iter(BTreeSet::from_iter(shared.map(|((_, alias), _)| *alias)));
-    (!shared.is_empty()).then(|| {
-        format!(
-            "Note that containers in several datacenters have the same name in one network: {}. For callers that use such a \
-             name, Docker's DNS does the failover, and not your application.",
-            shared.join(", ")
-        )
-    })
-}
-
 impl DiscoveredProject {
     pub(super) fn layout(&self, projects: &[String]) -> ApplicationLayout {
         let inventory = members::inventory(&self.members);
@@ -180,17 +159,18 @@ impl DiscoveredProject {
         let datacenters = Vec::from_iter(inventory.keys().map(Datacenter::as_str)).join(", ");
         let noun = if projects.len() == 1 { "project" } else { "projects" };
         let name = projects.join(", ");
+        let notes = [self.notes.clone(), warnings::doubtful_labels(&self.members)].concat();
         ApplicationLayout {
             description: format!(
                 "The Compose {noun} {name}, with {count} containers in {datacenters}."
             ),
             name,
-            overview: overview.chain(self.notes.clone()).collect(),
+            overview: overview.chain(notes.clone()).collect(),
             datacenters: inventory.keys().cloned().collect(),
             agents: self.members.iter().filter_map(|member| member.agent.clone()).collect(),
             members: Some(inventory),
-            notes: self.notes.clone(),
-            warnings: Vec::from_iter(shared_aliases(&self.members)),
+            notes,
+            warnings: warnings::shared_resources(&self.members),
             started_by: self.started_by,
         }
     }

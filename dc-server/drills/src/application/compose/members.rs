@@ -21,9 +21,8 @@ use crate::{
         history::AgentEndpoint,
         script::{NodeSelection, NodeSelector},
     },
+    processes::containers::DATACENTER_LABEL,
 };
-
-pub(super) const DATACENTER_LABEL: &str = "causeway.datacenter";
 
 const HTTP_PORT: u16 = 8500;
 
@@ -112,6 +111,11 @@ impl Member {
     /// Such as `web.dc2`.
     pub(super) fn label(&self) -> String {
         format!("{}.{}", self.name, self.place.as_ref().map_or("", Datacenter::as_str))
+    }
+
+    /// Tells whether it has to be as before when the faults are over.
+    pub(super) fn must_recover(&self) -> bool {
+        self.place.is_some() && self.should_run
     }
 
     pub(super) fn has_agent_process(&self) -> bool {

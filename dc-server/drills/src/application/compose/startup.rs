@@ -1,7 +1,8 @@
 //! Starts stopped containers again as Compose would: each one after its dependencies are ready.
 //!
 //! `docker-compose up` cannot do this for the drill. It would create containers anew if a file or a variable has changed.
-//! Version 2 of Compose writes `depends_on` into a label; for version 1, `docker-compose config` resolves the files.
+//! Version 2 of Compose writes `depends_on` into a label, which is empty after `up --no-deps`. For services with an empty label
+//! or none, `docker-compose config` resolves the files.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,14 +10,14 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    process::Command,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 use yaml_rust2::{Yaml, YamlLoader};
 
-use super::container::{self, Container};
-use crate::processes::containers::{docker, run_command};
+use super::{
+    container::{self, Container},
+    health::PassedChecks,
+};
+use crate::processes::containers::{compose_command, docker, run_command};
 
 const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 
@@ -55,6 +56,7 @@ pub(super) async fn start(
     let mut started = BTreeSet::new();
     let mut announced = BTreeSet::new();
     let mut waited = Duration::ZERO;
+    let mut passed_checks = PassedChecks::default();
     // A container that cannot start must not keep the others down.
     let mut result = Ok(());
     loop {
@@ -65,6 +67,7 @@ pub(super) async fn start(
             all: &all,
             dependencies: &dependencies,
             started: &started,
+            passed_checks: &passed_checks,
             is_pending: &is_pending,
         };
         let (mut ready, blocked): (Vec<_>, Vec<_>) = all
@@ -77,6 +80,8 @@ pub(super) async fn start(
         }
 
         if ready.is_empty() {
+            let awaited = BTreeSet::from_iter(blocked.iter().filter_map(|(_, blocker)| *blocker));
+            let awaited = Vec::from_iter(awaited.into_iter().map(str::to_owned));
             for (waiting, blocker) in blocked {
                 let line =
                     format!("{} waits for {}", waiting.service(), blocker.unwrap_or_default());
@@ -87,6 +92,9 @@ pub(super) async fn start(
             let since = Instant::now();
             sleep(POLL_INTERVAL).await;
             all = container::of_project(project).await?;
+            passed_checks
+                .check(all.iter().filter(|it| awaited.iter().any(|name| name == it.service())))
+                .await;
             waited += since.elapsed();
         } else {
             // Compose has started each container after its dependencies.
@@ -114,7 +122,8 @@ pub(super) async fn not_returned(projects: &[String], ids: &[&str]) -> Vec<Strin
             return vec![format!("cannot check whether the containers came back: {error}")];
         }
     };
-    let stopped = all.iter().filter(|it| ids.contains(&it.id.as_str()) && !it.is_running());
+    let expected = all.iter().filter(|it| ids.contains(&it.id.as_str()));
+    let stopped = expected.filter(|container| !container.is_running() && !container.has_finished());
     let describe = |it: &Container| {
         format!(
             "{} did not come back: it exited with code {}. Start it with docker-compose up -d in the project {}",
@@ -131,6 +140,7 @@ struct StartupState<'a> {
     dependencies: &'a Dependencies,
     /// The containers that the drill has started so far.
     started: &'a BTreeSet<String>,
+    passed_checks: &'a PassedChecks,
     is_pending: &'a dyn Fn(&Container) -> bool,
 }
 
@@ -150,10 +160,10 @@ impl<'a> StartupState<'a> {
     /// Waiting does not help if a dependency is down for another reason, so that counts as ready.
     fn is_ready(&self, dependency: &Container, condition: Condition) -> bool {
         let is_restarted = self.started.contains(&dependency.id);
-        match (condition, dependency.health()) {
+        match (condition, self.passed_checks.problem(dependency)) {
             _ if (self.is_pending)(dependency) => false,
             _ if !dependency.is_alive() || dependency.state.paused => true,
-            (Condition::Started, _) | (Condition::Healthy, None | Some("healthy")) => true,
+            (Condition::Started, _) | (Condition::Healthy, None) => true,
             (Condition::Healthy, Some(health)) => health != "starting" && !is_restarted,
             (Condition::Completed, _) => false,
         }
@@ -164,17 +174,28 @@ async fn read_dependencies(all: &[Container]) -> Result<Dependencies, String> {
     let labelled = all
         .iter()
         .filter_map(|it| Some((it.service().to_owned(), parse_label(it.label(DEPENDS_ON_LABEL)?))));
-    let labelled = Dependencies::from_iter(labelled);
+    let mut dependencies = Dependencies::from_iter(labelled);
     // Without a health check, the former order of the containers satisfies their dependencies.
-    if !labelled.is_empty() || all.iter().all(|container| container.health().is_none()) {
-        return Ok(labelled);
+    if all.iter().all(|container| container.health().is_none()) {
+        return Ok(dependencies);
     }
 
+    let configured = match read_files(all).await {
+        Ok(configured) => configured,
+        Err(reason) if dependencies.is_empty() => return Err(reason),
+        // The labels are complete, unless services were started with `--no-deps`.
+        Err(_) => return Ok(dependencies),
+    };
+    dependencies.retain(|_, needed| !needed.is_empty());
+    Ok(configured.into_iter().chain(dependencies).collect())
+}
+
+async fn read_files(all: &[Container]) -> Result<Dependencies, String> {
     let files =
         all.iter().filter_map(Container::compose_files).max_by_key(|(_, files)| files.len());
     let (dir, files) = files.ok_or("its files are not on this machine")?;
     let resolve = async |options: &[&str]| {
-        let mut command = Command::new("docker-compose");
+        let mut command = compose_command().await;
         command.arg("--project-directory").arg(dir).current_dir(dir);
         files.iter().for_each(|file| _ = command.arg("--file").arg(file));
         run_command(command.arg("config").args(options)).await

@@ -6,7 +6,7 @@ use answers::status::Health;
 use futures::future::join_all;
 use topology::Datacenter;
 
-use super::{POLL_INTERVAL, Runner};
+use super::{OBSERVE_MIN, POLL_INTERVAL, Runner};
 use crate::{
     application::{ApplicationError, probe::Probe, prober::Prober, target::FaultTarget},
     drill::{
@@ -22,6 +22,14 @@ const RETURN_INTERVAL: Duration = Duration::from_secs(1);
 /// The least time that an application gets by default to reconcile its copies. Redis Sentinel takes up to 20 s to demote a
 /// former primary.
 const RECONCILE_MIN: Duration = Duration::from_secs(30);
+
+#[derive(Default)]
+pub(super) struct LookupReturn {
+    /// `None` if the runner did not have to wait.
+    waited_until: Option<Duration>,
+    /// What the lookups that are still away wait for.
+    pub(super) pending: Option<String>,
+}
 
 /// What the runner waits for.
 #[derive(Clone, Copy)]
@@ -118,28 +126,49 @@ impl<T: FaultTarget> Runner<'_, T> {
 
     /// Waits for lookups that are about to move back. That can fail requests and lose records, too.
     pub(super) async fn await_return(&mut self) -> Result<(), ApplicationError> {
-        let Some(agent) = self.target.layout().agents.first().cloned() else { return Ok(()) };
-        let deadline = self.start.elapsed() + self.drill.script.recovery;
-        let mut moved_at = None;
-        while let Some(pending) = agent
-            .api
-            .get("/v1/federation/failover")
-            .await
-            .ok()
-            .and_then(|it| forecast::pending_return(&it))
-        {
-            if self.start.elapsed() > deadline {
-                self.notes.push(format!(
-                    "The drill ended before all lookups had moved back ({pending})."
-                ));
+        let LookupReturn { waited_until, pending } =
+            self.await_lookups(self.drill.script.recovery).await?;
+        self.notes.extend(pending.map(|pending| {
+            format!("The drill ended before all lookups had moved back ({pending}).")
+        }));
+        self.await_probes(
+            "waiting until the probes work",
+            waited_until.unwrap_or(self.last_change()),
+        )
+        .await
+    }
+
+    /// Waits until no lookups are about to move back by themselves.
+    pub(super) async fn await_lookups(
+        &mut self,
+        timeout: Duration,
+    ) -> Result<LookupReturn, ApplicationError> {
+        let mut result = LookupReturn::default();
+        let Some(agent) = self.target.layout().agents.first().cloned() else { return Ok(result) };
+        let deadline = self.start.elapsed() + timeout;
+        loop {
+            let report = agent.api.get("/v1/federation/failover").await.ok();
+            let Some(pending) = report.and_then(|report| forecast::pending_return(&report)) else {
+                break;
+            };
+            if pending.needs_operator || self.start.elapsed() > deadline {
+                result.pending = Some(pending.text);
                 break;
             }
-            self.run_for(&format!("waiting until lookups move back ({pending})"), RETURN_INTERVAL)
-                .await?;
-            moved_at = Some(self.start.elapsed());
+
+            let phase = format!("waiting until lookups move back ({})", pending.text);
+            if result.waited_until.is_none() {
+                self.terminal.report(&phase);
+            }
+            self.run_for(&phase, RETURN_INTERVAL).await?;
+            result.waited_until = Some(self.start.elapsed());
         }
-        self.await_probes("waiting until the probes work", moved_at.unwrap_or(self.last_change()))
-            .await
+
+        // The observers look the services up in intervals, and have not seen the last step yet.
+        if result.waited_until.is_some() {
+            self.run_for("probing", OBSERVE_MIN).await?;
+        }
+        Ok(result)
     }
 
     pub(super) async fn expect(

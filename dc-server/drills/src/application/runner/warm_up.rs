@@ -8,14 +8,15 @@ use answers::status::Health;
 use tokio::{task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-use super::{POLL_INTERVAL, Runner};
+use super::{OBSERVE_MIN, POLL_INTERVAL, Runner};
 use crate::application::{
     ApplicationError, lister::Lister, observer::SERVICES_MAX, prober::Prober, records::test_record,
     target::FaultTarget,
 };
 
-/// How long the observers get for their first answers.
-const OBSERVE_MIN: Duration = Duration::from_secs(2);
+/// How long the drill waits for lookups that an earlier failure has moved. It covers the default hold-down time even after
+/// that time has doubled.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(180);
 
 impl<T: FaultTarget> Runner<'_, T> {
     /// Starts the probes. Returns since when all of them work.
@@ -24,6 +25,13 @@ impl<T: FaultTarget> Runner<'_, T> {
         tasks: &mut JoinSet<()>,
         stop: &CancellationToken,
     ) -> Result<Duration, ApplicationError> {
+        self.await_federation().await?;
+        // A datacenter whose lookups are still away is idle, and its loss would show nothing.
+        let pending = self.await_lookups(RETURN_TIMEOUT).await?.pending;
+        self.notes.extend(pending.map(|pending| {
+            format!("The drill began before all lookups had moved back after an earlier failure ({pending}).")
+        }));
+
         let mut taken = Vec::new();
         let mut has_announced_wait = false;
         for prober in self.probers.clone() {
@@ -36,7 +44,6 @@ impl<T: FaultTarget> Runner<'_, T> {
             taken.extend(series);
             tasks.spawn(prober.run(series, stop.clone()));
         }
-        self.await_federation().await?;
 
         self.terminal.report("probing before the first fault");
         let mut since = Duration::ZERO;

@@ -44,7 +44,10 @@ pub(super) fn reactions(history: &DrillHistory, moves: &[StateLane]) -> Vec<Stri
         if parts.is_empty() {
             parts.push("Causeway marked no datacenter as lost.".to_owned());
         }
-        parts.extend(if moved.is_empty() { vec![unmoved(history)] } else { moved });
+        if moved.is_empty() {
+            parts.push(unmoved(history));
+        }
+        parts.extend(moved);
         let injection = fault.injected_at - fault.started_at;
         if injection >= INJECTION_MIN {
             parts.push(format!(
@@ -52,6 +55,7 @@ pub(super) fn reactions(history: &DrillHistory, moves: &[StateLane]) -> Vec<Stri
                 format_seconds(injection)
             ));
         }
+        parts.extend(returns(history, fault, moves));
         format!("During \"{}\": {}", fault.what, parts.join(" "))
     });
     sentences.collect()
@@ -63,7 +67,9 @@ fn unmoved(history: &DrillHistory) -> String {
     match Vec::from_iter(services).join(", ").as_str() {
         "" => "The drill saw no service to look up; with ACLs, its token needs service:read."
             .to_owned(),
-        names => format!("The lookups of {names} ended where they had begun."),
+        names => format!(
+            "At the end of the fault, the lookups of {names} went where they had gone before it."
+        ),
     }
 }
 
@@ -115,6 +121,37 @@ fn moved_lookups(
             _ => format!("moved from {before} to {after}"),
         };
         format!("{title} in {} {change} after {seconds:.1} s.", callers.join(" and "))
+    });
+    sentences.collect()
+}
+
+/// Says how long lookups stayed away after the end of a fault. That includes the lookups in a datacenter that was down.
+fn returns(history: &DrillHistory, fault: &InjectedFault, moves: &[StateLane]) -> Vec<String> {
+    let Some(cleared_at) = fault.cleared_at else { return Vec::new() };
+    let next_fault = history.faults.iter().map(|it| it.started_at).find(|at| *at >= cleared_at);
+    let start = history.seconds_since_fault(fault.started_at);
+    let cleared = history.seconds_since_fault(cleared_at);
+    let end = history.seconds_since_fault(next_fault.unwrap_or(history.ended));
+
+    let mut groups: BTreeMap<(&str, &str, bool), (Vec<&str>, f64)> = BTreeMap::new();
+    for lane in moves {
+        let known = || lane.spans.iter().filter(|span| span.state != LaneState::Unknown);
+        let Some(before) = known().rfind(|span| span.from_seconds < start) else { continue };
+        let mut afterwards = known().filter(|it| it.to_seconds > cleared && it.from_seconds < end);
+        let Some(away) = afterwards.rfind(|span| span.text != before.text) else { continue };
+
+        let has_returned = away.to_seconds < end;
+        let (callers, last) = groups.entry((&lane.title, &before.text, has_returned)).or_default();
+        callers.push(&lane.name);
+        *last = last.max(away.to_seconds.min(end) - cleared);
+    }
+
+    let sentences = groups.into_iter().map(|((title, usual, has_returned), (callers, seconds))| {
+        let change = if has_returned { "moved back" } else { "had not moved back" };
+        let callers = callers.join(" and ");
+        format!(
+            "{title} in {callers} {change} to {usual} {seconds:.1} s after the end of the fault."
+        )
     });
     sentences.collect()
 }

@@ -85,7 +85,7 @@ fn the_answers_name_the_outage_the_records_and_the_failover() {
     expect![[r#"
         orders failed for 5.0 s, from 0.0 s after "kill dc2". In that time, 4 of 5 attempts failed. First error: refused
         orders lost 2 of 6 acknowledged records: 100000001 to 100000002, written from second -2.0 to -1.0. One record exists more than once: 100000008, written at second 5.0.
-        During "kill dc2": dc1 marked dc2 as lost after 2.4 s. Lookups of web in dc1 moved from dc2 to dc3 after 3.0 s."#]].assert_eq(&report.answers.join("\n"));
+        During "kill dc2": dc1 marked dc2 as lost after 2.4 s. Lookups of web in dc1 moved from dc2 to dc3 after 3.0 s. Lookups of web in dc1 had not moved back to dc2 10.0 s after the end of the fault."#]].assert_eq(&report.answers.join("\n"));
     assert_eq!(exceeded(&history), ["lost records of orders", "duplicate records of orders"]);
     assert_eq!(report.records[0].lost, [100_000_001, 100_000_002]);
     assert!(!report.has_passed());
@@ -171,4 +171,17 @@ fn a_fault_of_the_users_program_must_be_noticed_or_reported() {
     };
     assert!(!passes("......", None));
     assert!(passes("....x.", None) && passes("......", Some("done")));
+}
+
+#[test]
+fn the_answers_say_how_long_lookups_stayed_away_after_the_fault() {
+    let mut history = history("..........", 0..10);
+    history.causeway.lookups = vec![
+        sample::lookup(LookupMethod::Http, 1_000, sample::instances("web-1.dc2")),
+        sample::lookup(LookupMethod::Http, 31_000, sample::instances("web-1.dc3")),
+        sample::lookup(LookupMethod::Http, 38_000, sample::instances("web-1.dc2")),
+    ];
+    let answers = report_of(&history).answers.join("\n");
+    let sentence = "Lookups of web in dc1 moved back to dc2 8.0 s after the end of the fault.";
+    assert!(answers.contains(sentence), "{answers}");
 }

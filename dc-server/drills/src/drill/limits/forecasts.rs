@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::none_of;
+use super::quote_first;
 use crate::{
     drill::{
         blast_radius::datacenter_of,
@@ -46,7 +46,10 @@ pub(super) fn evaluate(history: &DrillHistory) -> Option<LimitResult> {
     let what = "the forecast was right";
     match missing.into_iter().next().filter(|_| wrong.is_empty()) {
         Some(reason) => Some(LimitResult::new(what, "0", Measurement::Missing(reason))),
-        None => (compared > 0).then(|| none_of(what, &wrong, compared)),
+        None => (compared > 0).then(|| {
+            let measured = format!("{} of {compared} wrong{}", wrong.len(), quote_first(&wrong));
+            LimitResult::new(what, "0", Measurement::of(wrong.is_empty(), measured))
+        }),
     }
 }
 
@@ -143,7 +146,7 @@ mod tests {
         );
         assert_eq!(
             result("dc3", false, &[(19_000, "dc4")]).unwrap().measured,
-            "1 of 1; first: after kill dc2, web over HTTP via server-1.dc1 got dc4 instead of dc3"
+            "1 of 1 wrong; first: after kill dc2, web over HTTP via server-1.dc1 got dc4 instead of dc3"
         );
         assert!(result("dc3", false, &[(14_000, "dc2"), (21_000, "dc2")]).is_none());
     }

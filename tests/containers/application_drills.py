@@ -208,7 +208,7 @@ def applications_only(project):
 
 def drain(project):
     for name in ["evacuate", "drain-datacenter"]:
-        project.drill(name, "-for=1s")
+        project.drill(name, "-dc=dc2", "-for=1s")
         answers = project.report(name)["answers"]
         assert "web in dc1 and dc2 moved from dc2 to dc3" in " ".join(answers), answers
 
@@ -219,7 +219,7 @@ def missing_device(project):
     docker = shutil.which("docker")
     wrapper.write_text(f'#!/bin/bash\nexec {docker} "${{@/--device=*/--label=none}}"\n')
     wrapper.chmod(0o755)
-    output = project.drill("slow-wan", code=1, path=f"{wrapper.parent}:{os.environ['PATH']}")
+    output = project.drill("slow-wan", "-dc=dc2", code=1, path=f"{wrapper.parent}:{os.environ['PATH']}")
     assert "cannot create a TUN device" in output and "limits" not in output, output
 
 
@@ -277,10 +277,10 @@ def acls(project):
     without_services = token_flag("without-services", "agent", "node")
     output = project.drill("lose-datacenter", code=1)
     assert "-token" in output, output
-    output = project.drill("evacuate", reader, code=1)
+    output = project.drill("evacuate", "-dc=dc2", reader, code=1)
     assert "Permission denied" in output, output
     assert "No drill has left a fault" in project.drill("clear", reader)
-    project.drill("freeze-datacenter", without_services, "-for=1s")
+    project.drill("freeze-datacenter", "-dc=dc2", without_services, "-for=1s")
     answers = " ".join(project.report("freeze-datacenter")["answers"])
     assert "needs service:read" in answers, answers
 

@@ -115,7 +115,10 @@ class Project:
             self.directory.mkdir()
             self.cleanup.callback(self.remove)
         networks = networks or {"default": {"internal": True}}
-        self.file.write_text(json.dumps({"version": "2.4", "services": services, "networks": networks}))
+        mounts = [mount.partition(":")[0] for service in services.values() for mount in service.get("volumes", [])]
+        volumes = dict.fromkeys(mounts)
+        file = {"version": "2.4", "services": services, "networks": networks, "volumes": volumes}
+        self.file.write_text(json.dumps(file))
         self.compose("up", "-d")
 
     def remove(self) -> None:

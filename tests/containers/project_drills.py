@@ -3,16 +3,28 @@
 
     tests/containers/project_drills.py BINARY [SCENARIO]...
 
-Needs Docker with Compose, and the BusyBox of `tests/tools/install.sh containers`. BINARY must be static.
+Needs Docker with Compose, and the BusyBox of `tests/tools/install.sh containers`.
 """
 
+import re
 import signal
 import subprocess
 import sys
 from datetime import datetime
 from pathlib import Path
 
-from busybox_projects import IMAGE, SERVE, TIMEOUT_SECONDS, Project, run, run_scenarios, service, wait_until
+from busybox_projects import (
+    IMAGE,
+    SERVE,
+    TIMEOUT_SECONDS,
+    Project,
+    Report,
+    read_report,
+    run,
+    run_scenarios,
+    service,
+    wait_until,
+)
 
 LOSE = ("lose-datacenter", "-dc=dc2", "-probes=probes.toml")
 CUT = ("split-wan", "-dc=dc2", "-probes=probes.toml")
@@ -240,10 +252,73 @@ def kill_during_freeze(project: Project) -> None:
     assert project.status("web2") == "running"
 
 
+def idle_standby(project: Project) -> None:
+    """Only dc1 serves requests. Without -dc, the drill must find that, and say so in the usual report files."""
+    project.up({"client": service(None), "active": service("dc1"), "standby": service("dc2")})
+    project.write("probes.toml", probe("active", origin="client"))
+    report = project.drill("lose-datacenter", "-probes=probes.toml", BRIEFLY)
+    report.expect({"longest outage of shop from client": "exceeded", "the drill passes for dc1": "exceeded"})
+    turns = [(turn["name"], turn["report"]["broken"][0]["hit"]) for turn in report.fields["datacenters"]]
+    assert turns == [("dc1", ["active"]), ("dc2", ["standby"])], turns
+    assert re.search(r"\n  dc1 +FAIL .*\n( .*\n)*  dc2 +pass ", report.output), report.output
+
+
+def interrupted_turn(project: Project) -> None:
+    """dc1 has passed when the drill is killed during the loss of dc2."""
+    project.up({"client": service(None), "web1": service("dc1"), "web2": service("dc2")})
+    project.write("probes.toml", probe("127.0.0.1", origin="client"))
+    process = project.start("lose-datacenter", "-probes=probes.toml", "-for=10s")
+    wait_until("the drill has killed web2", lambda: project.status("web2") == "exited")
+    output = stop(process, signal.SIGKILL)
+    report = read_report(project.directory / "reports/lose-datacenter", 1, output)
+    report.expect({"the drill runs to its end": "not-tested", "the drill passes for dc2": "not-tested"})
+
+
+def shared_volume(project: Project) -> None:
+    stores = {f"store{number}": service(f"dc{number}", volumes=["uploads:/records"]) for number in (1, 2)}
+    project.up(stores)
+    assert f"{project.name}_uploads (dc1, dc2)" in project.command("lose-datacenter", "-dry-run")
+
+
+def finished_job(project: Project) -> None:
+    """The job still runs when its datacenter is lost. Started again, it has nothing left to do."""
+    job = service("dc2", "[ -e /tmp/done ] || { touch /tmp/done; sleep 600; }")
+    project.up({"web1": service("dc1"), "web2": service("dc2"), "migrate": job})
+    project.write("probes.toml", probe("web1"))
+    report = project.drill(*LOSE, BRIEFLY)
+    report.expect({})
+    assert "migrate has exited with code 0" in report.output, report.output
+
+
+def rare_health_check(project: Project) -> None:
+    """Docker checks db less often than the drill waits for the recovery. Only a failing check may fail the drill."""
+    check = {"test": "[ ! -e /tmp/demoted ]", "interval": "40s"}
+    healthy_db = {"db": {"condition": "service_healthy"}}
+    db = service("dc2", healthcheck=check, environment={"AFTER_CRASH": "continue"})
+    project.up({"web1": service("dc1"), "db": db, "app": service("dc2", depends_on=healthy_db)})
+
+    def drill(fault: str) -> Report:
+        steps = f'about = "Lose dc2"\nrecovery = "20s"\nstep = [{{ break = "{fault}", nodes = "dc2" }}]\n'
+        project.write("lose.toml", steps + probe("web1"))
+        wait_until("db is healthy", lambda: project.inspect("db", "State.Health.Status") == "healthy")
+        return project.drill("run", "lose.toml")
+
+    drill("kill").expect({})
+    drill("freeze").expect({})
+    project.compose("rm", "--stop", "--force", "app")
+    project.up({"web1": service("dc1"), "db": {**db, "environment": {"AFTER_CRASH": "demote"}}})
+    drill("kill").expect({"the application has recovered after the fault": "exceeded"})
+
+
 SCENARIOS = {
     scenario.__name__: scenario
     for scenario in (
+        rare_health_check,
         depends_on,
+        idle_standby,
+        interrupted_turn,
+        shared_volume,
+        finished_job,
         restarting_container,
         cut_without_packets,
         project_for_each_datacenter,

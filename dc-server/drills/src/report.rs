@@ -7,6 +7,7 @@
 
 mod buckets;
 pub mod compare;
+pub mod datacenters;
 mod event_groups;
 mod figures;
 pub mod files;
@@ -14,11 +15,12 @@ pub mod junit;
 pub mod page;
 #[cfg(test)]
 mod sample;
+pub mod terminal;
 pub mod text;
 mod text_layout;
 mod verdict;
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use answers::{OpenEnum, status::Health};
 use serde::{Deserialize, Serialize};
@@ -70,6 +72,17 @@ pub struct DrillReport {
     /// The probes, the health of datacenters and the lookups over time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lanes: Vec<StateLane>,
+    /// If the drill took each datacenter in turn, the reports of all turns. The other fields then describe the turn with the
+    /// worst verdict, and the limits have one more entry for each turn.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub datacenters: Vec<DatacenterReport>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DatacenterReport {
+    /// The target of the faults.
+    pub name: String,
+    pub report: DrillReport,
 }
 
 /// The only limit of a drill that has ended without a result.
@@ -84,6 +97,17 @@ impl DrillReport {
 
     pub fn has_passed(&self) -> bool {
         self.verdict.is_met()
+    }
+
+    /// Returns the recovery times and the numbers of lost records in their usual order. If there are more than `count`,
+    /// those that were met are left out first.
+    fn headlines(&self, count: usize) -> Vec<&LimitResult> {
+        let mut headlines =
+            Vec::from_iter(self.limits.iter().enumerate().filter(|(_, it)| it.headline));
+        headlines.sort_by_key(|(_, limit)| Reverse(limit.verdict));
+        headlines.truncate(count);
+        headlines.sort_by_key(|(position, _)| *position);
+        headlines.into_iter().map(|(_, limit)| limit).collect()
     }
 
     /// Returns how many limits have a verdict.

@@ -1,14 +1,18 @@
 //! `causeway drill`: runs a test federation, injects faults, and checks limits for the recovery.
 //!
-//! Progress is written to standard error and the report to standard output. The report is also
+//! Progress is written to standard error and the report to standard [`output`]. The report is also
 //! saved as JSON and as an HTML page. Exit code 0: all limits were met; 1: a limit was exceeded
 //! or not tested, or a drill could not be run.
 
 mod against;
 mod application;
+mod application_run;
 mod compare;
 mod federation;
+mod output;
 mod practice;
+mod series;
+mod turns;
 mod unused_flags;
 mod validate;
 
@@ -28,17 +32,19 @@ use cli::{
     interrupt::Interrupt,
 };
 use drills::{
-    application::{ApplicationError, companion},
+    application::companion,
     drill::{
         random,
         script::{DrillScript, DrillSource},
-        summary::{self, RunMetadata},
     },
     processes::progress::ProgressReporter,
-    report::{DrillReport, files, text},
 };
 use topology::{Datacenter, plan::TopologyPlan};
 
+use self::{
+    output::ReportFormat,
+    series::{RunEnd, run_drills},
+};
 use crate::commands::{plan_runner, progress::StderrProgress};
 
 const USAGE: &str = "\
@@ -72,8 +78,9 @@ Usage: causeway drill <drill> [options]
 
   With -compose it injects the faults into your own running Compose project, and
   reports how long your probes failed and which records were lost. The label
-  causeway.datacenter says where a service stands. clear ends the faults of a
-  drill that has crashed. For other machines, -inject and -clear name your programs.
+  causeway.datacenter says in which datacenter a service runs. Without -dc, the
+  drill takes each datacenter in turn. clear ends the faults of a drill that has
+  crashed. For other machines, -inject and -clear name your programs.
 
       $ causeway drill lose-datacenter -compose=docker-compose.yml -probe=http://localhost:8080/
 
@@ -108,7 +115,7 @@ const CALLERS_PLAN: &str = "callers";
 /// Flags in addition to those of all commands that run a plan.
 const FLAGS: fn() -> Vec<Flag> = cli::flags! {
     "plan=file|name" => "Plan to run instead of the default plan of the drill.",
-    "dc=name" => "Target datacenter of the faults. The default is the second one of the plan.",
+    "dc=name" => "Target datacenter of the faults. The default is the second one, or with -compose each one in turn.",
     "seed=number" => "Random seed. The same seed injects the same faults.",
     "against=url" =>
         "Monitor the federation of this agent instead of starting one. Can be repeated.",
@@ -133,15 +140,10 @@ const FLAGS: fn() -> Vec<Flag> = cli::flags! {
     "repeat=number" => "Run each drill this many times.",
     "report=directory" => "Directory for reports. The default is ./reports.",
     "format=pretty|json" => "Output format of the report. The default is pretty.",
-    "containers" => "Run the plan in containers. Requires Docker, Compose and a static binary.",
+    "detailed" => "Print the full report on a terminal, as in a pipe: the timeline, all limits and all figures.",
+    "containers" => "Run the plan in containers. Requires Docker and Compose.",
     "keep" => "Keep configuration, logs and data (not of containers) even if all limits were met.",
 };
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum ReportFormat {
-    Pretty,
-    Json,
-}
 
 pub(super) const COMMAND: CliCommand = CliCommand::long_running(
     "drill",
@@ -198,7 +200,7 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
         executable,
         seed,
         report_dir: PathBuf::from(args.value("report").unwrap_or(DEFAULT_REPORT_DIR)),
-        format: format(&args)?,
+        format: ReportFormat::select(&args, output::stdout_terminal())?,
         progress: StderrProgress::new()?,
     };
     dispatch(&context, &positional).await
@@ -232,13 +234,13 @@ async fn dispatch(context: &DrillContext<'_>, positional: &[&str]) -> anyhow::Re
         ["validate", file] => return validate::run(args, file),
         ["run"] if !against.is_empty() => {
             let watch = async |(): &(), _: &str, interrupt: &mut Interrupt| {
-                against::watch(context, &against, interrupt).await.map(Some)
+                against::watch(context, &against, interrupt).await.map(RunEnd::Completed)
             };
             return run_drills(context, &[("against", ())], 1, watch).await;
         }
         ["practice", dc] => {
             let practise = async |(): &(), _: &str, interrupt: &mut Interrupt| {
-                practice::run(context, dc, &against, interrupt).await.map(Some)
+                practice::run(context, dc, &against, interrupt).await.map(RunEnd::Completed)
             };
             return run_drills(context, &[("practice", ())], 1, practise).await;
         }
@@ -253,7 +255,7 @@ async fn dispatch(context: &DrillContext<'_>, positional: &[&str]) -> anyhow::Re
     };
     let tasks = Vec::from_iter(tasks.iter().map(|task| (task.name.as_str(), task)));
     let run = async |task: &&DrillTask, name: &str, interrupt: &mut Interrupt| {
-        federation::run_drill(context, task, name, interrupt).await
+        federation::run_drill(context, task, name, interrupt).await.map(RunEnd::from)
     };
     run_drills(context, &tasks, repetitions(args)?, run).await
 }
@@ -335,94 +337,7 @@ fn repetitions(args: &ParsedArgs) -> anyhow::Result<usize> {
     Ok(count)
 }
 
-/// Runs each of the named drills the given number of times. `run_one` gets the name of the run, and returns `None` if
-/// interrupted.
-async fn run_drills<T>(
-    context: &DrillContext<'_>,
-    tasks: &[(&str, T)],
-    times: usize,
-    mut run_one: impl AsyncFnMut(&T, &str, &mut Interrupt) -> anyhow::Result<Option<DrillReport>>,
-) -> anyhow::Result<ExitCode> {
-    let mut reports = Vec::new();
-    let mut interrupt = Interrupt::listen()?;
-    let count = tasks.len() * times;
-    let runs = tasks.iter().flat_map(|task| (1..=times).map(move |number| (task, number)));
-    for (run, ((drill, task), number)) in runs.enumerate() {
-        if count > 1 {
-            context.progress.step(&format!("\n{drill} ({} of {count})", run + 1));
-        }
-        let name = match times {
-            1 => (*drill).to_owned(),
-            _ => format!("{drill}-{number}"),
-        };
-        match run_one(task, &name, &mut interrupt).await {
-            Ok(Some(report)) => {
-                show(context, &report, &name)?;
-                reports.push((name, report));
-            }
-            Ok(None) => {
-                context.progress.step(&format!("interrupted: no result for {name}"));
-                let report = no_result(context, drill, "it was interrupted".to_owned())?;
-                if context.report_dir.join(&name).exists() || !reports.is_empty() {
-                    files::write(&context.report_dir.join(&name), &report)?;
-                    reports.push((name, report));
-                }
-                break;
-            }
-            Err(error) => {
-                let report = no_result(context, drill, format!("{error:#}"))?;
-                let written = files::write(&context.report_dir.join(&name), &report);
-                if count == 1 {
-                    return Err(error);
-                }
-                written?;
-                context.progress.step(&format!("{name} could not be run: {error:#}"));
-                reports.push((name, report));
-                // The next fault would come on top of one that is still in place.
-                if matches!(error.downcast_ref(), Some(ApplicationError::Clear { .. })) {
-                    break;
-                }
-            }
-        }
-    }
-
-    let passed = reports.iter().filter(|(_, report)| report.has_passed()).count();
-    if count > 1 && !reports.is_empty() {
-        let index = files::write_index(&context.report_dir, &reports)?;
-        let message = format!("{passed} of {count} drills met all limits: {}", index.display());
-        context.progress.step(&message);
-    }
-    Ok(if passed == count { ExitCode::SUCCESS } else { ExitCode::FAILURE })
-}
-
-fn no_result(
-    context: &DrillContext<'_>,
-    drill: &str,
-    reason: String,
-) -> anyhow::Result<DrillReport> {
-    let metadata = RunMetadata {
-        drill: drill.to_owned(),
-        about: "No result".to_owned(),
-        began: time::OffsetDateTime::now_utc()
-            .format(&time::format_description::well_known::Rfc3339)?,
-        seed: context.seed,
-        ..RunMetadata::default()
-    };
-    Ok(summary::without_result(metadata, reason))
-}
-
-fn show(context: &DrillContext<'_>, report: &DrillReport, name: &str) -> anyhow::Result<()> {
-    context.progress.flush();
-    match context.format {
-        ReportFormat::Pretty => print!("{}", text::write(report, compare::colours())),
-        ReportFormat::Json => println!("{}", serde_json::to_string_pretty(report)?),
-    }
-    let page = files::write(&context.report_dir.join(name), report)?;
-    context.progress.step(&format!("report: {}", page.display()));
-    Ok(())
-}
-
-/// Returns the target datacenter of a drill.
+/// Returns the datacenter of `-dc`, or the default.
 fn target_datacenter(args: &ParsedArgs, plan: &TopologyPlan) -> anyhow::Result<Datacenter> {
     if let Some(name) = args.value("dc") {
         let dc = Datacenter::new(name)?;
@@ -436,14 +351,6 @@ fn target_datacenter(args: &ParsedArgs, plan: &TopologyPlan) -> anyhow::Result<D
     }
     let second = plan.datacenters.get(1).or(plan.datacenters.first());
     Ok(second.context("the plan has no datacenter")?.name.clone())
-}
-
-fn format(args: &ParsedArgs) -> anyhow::Result<ReportFormat> {
-    match args.value("format") {
-        None | Some("pretty") => Ok(ReportFormat::Pretty),
-        Some("json") => Ok(ReportFormat::Json),
-        Some(other) => bail!("invalid -format {other:?}: use pretty or json"),
-    }
 }
 
 #[cfg(test)]

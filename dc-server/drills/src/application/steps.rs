@@ -41,8 +41,8 @@ pub struct ApplicationDrill {
     pub actions: Vec<String>,
     /// What the probes cannot notice, in sentences.
     pub warnings: Vec<String>,
-    /// The datacenter that a cut takes away, if it is one of the two sides.
-    pub(super) dc: Datacenter,
+    /// What `{dc}` stands for. A cut takes this datacenter away, if it is one of the two sides.
+    pub dc: Datacenter,
     /// Steps that the drill can do without.
     pub(super) optional_steps: Vec<SkippedStep>,
     /// Steps without which it does not pass.
@@ -74,6 +74,27 @@ pub enum StepsError {
 }
 
 impl ApplicationLayout {
+    fn known_names(&self) -> KnownNames<'_> {
+        self.members.as_ref().map_or(KnownNames::Datacenters, KnownNames::Containers)
+    }
+
+    /// Tells whether the faults of a drill file depend on its target, because they use `{dc}` or `{others}`.
+    pub fn faults_follow_target(&self, text: &str) -> bool {
+        let plan = &self.plan();
+        let names =
+            |side: &[NodeSelector]| BTreeSet::from_iter(side.iter().map(ToString::to_string));
+        let sides = |fault: &DrillFault| match fault {
+            DrillFault::Nodes { nodes, .. } => [names(nodes), BTreeSet::new()],
+            DrillFault::Link { from, to, .. } => [names(from), names(to)],
+        };
+        let variants = self.datacenters.iter().map(|dc| {
+            let context = ScriptContext { plan, dc, names: self.known_names() };
+            let script = DrillScript::parse("", text, context).ok()?;
+            Some(Vec::from_iter(script.faults().map(sides)))
+        });
+        BTreeSet::from_iter(variants).len() > 1
+    }
+
     /// Returns a plan with the same datacenters, for the placeholders of drill files and for random drills.
     pub fn plan(&self) -> TopologyPlan {
         let mut plan = plan_of(&self.datacenters);
@@ -121,7 +142,7 @@ pub fn parse_alone(name: &str, text: &str) -> Result<DrillScript, DocumentError>
 impl ApplicationDrill {
     pub fn new(request: DrillRequest<'_>, target: &impl FaultTarget) -> Result<Self, StepsError> {
         let layout = target.layout();
-        let names = layout.members.as_ref().map_or(KnownNames::Datacenters, KnownNames::Containers);
+        let names = layout.known_names();
         let context = ScriptContext { plan: &layout.plan(), dc: request.dc, names };
         let own_probes = Probe::parse_all(request.text)?;
         let mut drill = Self {

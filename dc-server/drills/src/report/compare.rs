@@ -2,7 +2,7 @@
 //! first.
 //!
 //! Drills are matched by name and plan. With several runs of a drill, a limit is met if all runs
-//! met it, and figures are medians.
+//! met it, and figures are medians. A drill that took each datacenter in turn counts as one drill for each.
 
 mod table;
 
@@ -143,7 +143,7 @@ pub fn compare(before: &[DrillReport], after: &[DrillReport]) -> Comparison {
 
 fn by_drill(reports: &[DrillReport]) -> BTreeMap<DrillKey<'_>, Vec<&DrillReport>> {
     let mut drills: BTreeMap<DrillKey<'_>, Vec<&DrillReport>> = BTreeMap::new();
-    for report in reports {
+    for report in reports.iter().flat_map(DrillReport::turns) {
         drills.entry((&report.drill, &report.plan)).or_default().push(report);
     }
     drills

@@ -4,6 +4,7 @@
 //!   DIR/report.html   for people: one file without external resources
 //!   DIR/report.json   for scripts and comparisons
 //!   DIR/junit.xml     for CI
+//!   DIR/datacenters/  a page for each datacenter, if the drill took them in turn
 //!   SET/index.html    overview of several drills, with links to their pages
 //! ```
 //!
@@ -16,7 +17,7 @@ use std::{
 
 use host::files::new_file;
 
-use crate::report::{DrillReport, junit, page};
+use crate::report::{DatacenterReport, DrillReport, junit, page};
 
 pub const PAGE: &str = "report.html";
 
@@ -25,6 +26,8 @@ pub const JSON: &str = "report.json";
 pub const JUNIT: &str = "junit.xml";
 
 pub const INDEX: &str = "index.html";
+
+const DATACENTERS: &str = "datacenters";
 
 /// Maximum depth of the search for reports.
 const DEPTH_MAX: usize = 4;
@@ -64,7 +67,28 @@ pub fn write(dir: &Path, report: &DrillReport) -> Result<PathBuf, FilesError> {
         .map_err(|error| FilesError::Write { path: dir.join(JSON), source: error.into() })?;
     replace_file(dir, JSON, &json)?;
     replace_file(dir, JUNIT, &junit::write(report))?;
-    replace_file(dir, PAGE, &page::write(report))
+    let path = replace_file(dir, PAGE, &page::write(report))?;
+
+    remove_datacenter_pages(dir)?;
+    for DatacenterReport { name, report } in &report.datacenters {
+        replace_file(dir, &datacenter_page(name), &page::write(report))?;
+    }
+    Ok(path)
+}
+
+/// Returns the path of a datacenter's page, relative to the directory of the report.
+pub(super) fn datacenter_page(name: &str) -> String {
+    format!("{DATACENTERS}/{name}.html")
+}
+
+/// Removes the pages of an earlier run, which could show a result that no longer holds.
+fn remove_datacenter_pages(dir: &Path) -> Result<(), FilesError> {
+    let paths =
+        dir.join(DATACENTERS).read_dir().into_iter().flatten().flatten().map(|it| it.path());
+    for path in paths.filter(|path| path.extension().is_some_and(|it| it == "html")) {
+        fs::remove_file(&path).map_err(|source| FilesError::Write { path, source })?;
+    }
+    Ok(())
 }
 
 /// Writes the overview of several drills. `reports` has the name of each one's subdirectory.
@@ -75,8 +99,8 @@ pub fn write_index(dir: &Path, reports: &[(String, DrillReport)]) -> Result<Path
 /// Replaces a file atomically. Its permissions follow the umask.
 fn replace_file(dir: &Path, name: &str, text: &str) -> Result<PathBuf, FilesError> {
     let path = dir.join(name);
-    let written =
-        fs::create_dir_all(dir).and_then(|()| new_file::replace(&path, text.as_bytes(), 0o666));
+    let written = fs::create_dir_all(path.parent().unwrap_or(dir))
+        .and_then(|()| new_file::replace(&path, text.as_bytes(), 0o666));
     match written {
         Ok(()) => Ok(path),
         Err(source) => Err(FilesError::Write { path, source }),

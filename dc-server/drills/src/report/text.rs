@@ -1,5 +1,5 @@
-//! Prints a report as text, at most 100 columns wide. Time ranges with similar rates are merged
-//! into one line.
+//! Prints a report as text, with all its parts. Time ranges with similar rates are merged into one
+//! line.
 
 use crate::report::{
     DrillReport, EventKind, FaultSpan, LimitResult, RequestSeries, Verdict,
@@ -9,8 +9,9 @@ use crate::report::{
     text_layout::{TextPage, TextStyle},
 };
 
-/// Maximum number of datacenter columns. The last one sums up the rest.
-const DATACENTERS_MAX: usize = 7;
+/// The widths of the columns in the table of rates, with their gaps.
+const SECONDS_COLUMN: usize = 14;
+const RATE_COLUMN: usize = 12;
 
 /// Maximum number of timeline entries; the HTML page has all.
 const EVENTS_MAX: usize = 40;
@@ -24,23 +25,22 @@ const BUCKETS_MAX: i64 = 120;
 const SIMILARITY: (f64, f64) = (0.25, 5.0);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Colours {
-    /// For files, pipes, and if `NO_COLOR` is set.
-    None,
-    /// ANSI colours.
-    Terminal,
+pub struct TextFormat {
+    /// The maximum length of a line.
+    pub width: usize,
+    pub has_colours: bool,
 }
 
-pub fn write(report: &DrillReport, colours: Colours) -> String {
-    let mut page = TextPage::new(colours);
+impl TextFormat {
+    /// For files and pipes.
+    pub const PIPE: Self = Self { width: 100, has_colours: false };
+}
+
+pub fn write(report: &DrillReport, format: TextFormat) -> String {
+    let mut page = TextPage::new(format);
     page.paragraph(TextStyle::Strong, &format!("{}: {}", report.drill, report.about));
     page.paragraph(TextStyle::Plain, &report.environment);
-    if !report.answers.is_empty() {
-        page.title("Answers");
-        for answer in &report.answers {
-            page.row(&[(1, TextStyle::Plain, "-"), (0, TextStyle::Plain, answer)]);
-        }
-    }
+    list(&mut page, "Answers", TextStyle::Plain, &report.answers);
     effects(&mut page, report);
     timeline(&mut page, report);
     rates(&mut page, report);
@@ -55,12 +55,7 @@ pub fn write(report: &DrillReport, colours: Colours) -> String {
             ]);
         }
     }
-    if !report.findings.is_empty() {
-        page.title("Findings");
-        for finding in &report.findings {
-            page.row(&[(1, TextStyle::Bad, "-"), (0, TextStyle::Plain, finding)]);
-        }
-    }
+    list(&mut page, "Findings", TextStyle::Bad, &report.findings);
     page.newline();
     page.paragraph(verdict_style(report.verdict), &result_sentence(report));
     for LimitResult { what, measured, .. } in report.limits.iter().filter(|result| !result.is_met())
@@ -69,6 +64,16 @@ pub fn write(report: &DrillReport, colours: Colours) -> String {
         page.row(&[(0, TextStyle::Bad, &format!("{what}: {value}"))]);
     }
     page.text
+}
+
+/// Writes sentences below a title, if there are any. `style` is that of the bullets.
+pub(super) fn list(page: &mut TextPage, title: &str, style: TextStyle, sentences: &[String]) {
+    if !sentences.is_empty() {
+        page.title(title);
+    }
+    for sentence in sentences {
+        page.row(&[(1, style, "-"), (0, TextStyle::Plain, sentence)]);
+    }
 }
 
 pub(super) fn verdict_style(verdict: Verdict) -> TextStyle {
@@ -136,7 +141,8 @@ fn timeline(page: &mut TextPage, report: &DrillReport) {
     }
     page.title("Timeline (seconds since the first fault)");
     let names: Vec<String> = groups.iter().map(EventGroup::names).collect();
-    let widest = names.iter().map(|name| name.chars().count()).max().unwrap_or(0).min(28);
+    let widest =
+        names.iter().map(|name| name.chars().count()).max().unwrap_or(0).min(page.scale(28));
     for (group, name) in groups.iter().zip(&names).take(EVENTS_MAX) {
         let style = match group.kind {
             EventKind::Done => TextStyle::Bad,
@@ -171,9 +177,10 @@ struct RateColumn {
     buckets: Vec<TimeBucket>,
 }
 
-fn columns(report: &DrillReport, buckets: &TimeBuckets) -> Vec<RateColumn> {
+/// If there are more than `count_max` datacenters, the last column sums up the rest.
+fn columns(report: &DrillReport, buckets: &TimeBuckets, count_max: usize) -> Vec<RateColumn> {
     let all = report.datacenters();
-    let shown = if all.len() > DATACENTERS_MAX { DATACENTERS_MAX - 1 } else { all.len() };
+    let shown = if all.len() > count_max { count_max - 1 } else { all.len() };
     let (shown, rest) = all.split_at(shown);
     let mut columns: Vec<RateColumn> = shown
         .iter()
@@ -195,7 +202,8 @@ fn columns(report: &DrillReport, buckets: &TimeBuckets) -> Vec<RateColumn> {
 
 fn rates(page: &mut TextPage, report: &DrillReport) {
     let buckets = TimeBuckets::new(&report.series, BUCKETS_MAX);
-    let columns = columns(report, &buckets);
+    let count_max = (page.width().saturating_sub(SECONDS_COLUMN) / RATE_COLUMN).max(1);
+    let columns = columns(report, &buckets, count_max);
     if columns.is_empty() {
         return;
     }
@@ -260,8 +268,8 @@ fn limits(page: &mut TextPage, ranges: &[LimitResult]) {
     let widest = |of: fn(&LimitResult) -> &str, max: usize| {
         ranges.iter().map(|result| of(result).chars().count()).max().unwrap_or(0).min(max)
     };
-    let what = widest(|result| &result.what, 40);
-    let limit = widest(|result| &result.limit, 20).max("limit".len());
+    let what = widest(|result| &result.what, page.scale(40));
+    let limit = widest(|result| &result.limit, page.scale(20)).max("limit".len());
     let verdict = widest(|result| result.verdict.label(), usize::MAX).max(6);
     page.row(&[
         (verdict, TextStyle::Faint, ""),

@@ -1,13 +1,17 @@
-//! Text in lines of at most 100 columns. Long cells are wrapped within their column.
+//! Text in lines of a maximum width. Long cells are wrapped within their column.
 
-use crate::report::text::Colours;
-
-const WIDTH: usize = 100;
+use crate::report::text::TextFormat;
 
 const CELL_GAP: usize = 2;
 
 /// Minimum width of the last cell.
 const LAST_CELL_MIN: usize = 16;
+
+/// Minimum width of a column that shrinks with the page.
+const COLUMN_MIN: usize = 8;
+
+/// By how many characters a page must be narrower than in a pipe for such a column to vanish, if it had no minimum.
+const NARROWING_MAX: usize = 66;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TextStyle {
@@ -36,12 +40,23 @@ impl TextStyle {
 /// A text under construction.
 pub(super) struct TextPage {
     pub(super) text: String,
-    colours: Colours,
+    format: TextFormat,
 }
 
 impl TextPage {
-    pub(super) fn new(colours: Colours) -> Self {
-        Self { text: String::new(), colours }
+    pub(super) fn new(format: TextFormat) -> Self {
+        Self { text: String::new(), format }
+    }
+
+    pub(super) fn width(&self) -> usize {
+        self.format.width
+    }
+
+    /// Returns the width of a column on this page, given its width in a pipe. Wider pages give their room to the last column.
+    pub(super) fn scale(&self, width: usize) -> usize {
+        let narrowing = TextFormat::PIPE.width.saturating_sub(self.width());
+        // The columns of fixed width do not shrink, so the others shrink faster than the page.
+        width.saturating_sub(width * narrowing / NARROWING_MAX).max(width.min(COLUMN_MIN))
     }
 
     pub(super) fn newline(&mut self) {
@@ -55,7 +70,7 @@ impl TextPage {
 
     /// Writes wrapped text over the full width.
     pub(super) fn paragraph(&mut self, style: TextStyle, text: &str) {
-        for line in wrap(text, WIDTH) {
+        for line in wrap(text, self.width()) {
             self.write_styled(style, &line);
             self.newline();
         }
@@ -64,7 +79,7 @@ impl TextPage {
     /// Writes a row. Each cell has a width, except the last, which gets the rest of the line.
     pub(super) fn row(&mut self, cells: &[(usize, TextStyle, &str)]) {
         let taken: usize = cells.iter().rev().skip(1).map(|(width, ..)| width + CELL_GAP).sum();
-        let left = WIDTH.saturating_sub(taken + CELL_GAP).max(LAST_CELL_MIN);
+        let left = self.width().saturating_sub(taken + CELL_GAP).max(LAST_CELL_MIN);
         let columns: Vec<(usize, TextStyle, Vec<String>)> = cells
             .iter()
             .enumerate()
@@ -100,9 +115,9 @@ impl TextPage {
     }
 
     fn write_styled(&mut self, style: TextStyle, text: &str) {
-        match (self.colours, style.code()) {
-            (Colours::None, _) | (_, "") => self.text.push_str(text),
-            (Colours::Terminal, code) => {
+        match (self.format.has_colours, style.code()) {
+            (false, _) | (_, "") => self.text.push_str(text),
+            (true, code) => {
                 self.text.extend(["\x1b[", code, "m", text, "\x1b[0m"]);
             }
         }

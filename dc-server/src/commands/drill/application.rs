@@ -1,36 +1,30 @@
 //! `causeway drill -compose`, and `-against` with `-inject`: drills of the user's own application. Also `drill clear`.
 
-use std::{env, path::Path, pin::pin, process::ExitCode, time::Duration};
+use std::{collections::BTreeSet, env, path::Path, process::ExitCode, slice, time::Duration};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use cli::{api_client::token, flags::ParsedArgs, interrupt::Interrupt};
 use drills::{
     application::{
-        ApplicationError,
         compose::{ComposeConfig, ComposeTarget},
         probe::Probe,
         programs::{FaultPrograms, ProgramCommands},
-        runner::{self, RunContext},
         steps::{ApplicationDrill, DrillRequest, StepsError},
-        summary,
         target::FaultTarget,
     },
     drill::{
         random,
         script::{DrillScript, DrillSource},
-        summary::RunMetadata,
     },
     processes::progress::ProgressReporter,
-    report::DrillReport,
+    report::datacenters::LeftOutDatacenter,
 };
 use primitives::duration;
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-use tokio_util::sync::CancellationToken;
 use topology::{Datacenter, plan::TopologyPlan};
 
 use super::{
     DrillContext, DrillTask, against, embedded_drill, file_task, random_time, read_text,
-    repetitions, run_drills, target_datacenter,
+    repetitions, series::run_drills, target_datacenter, turns::Turns,
 };
 
 /// Minimum time of the faults of a built-in drill. Applications often fail some seconds after a fault, when a timeout or
@@ -172,7 +166,10 @@ async fn run_on(
     let drills = adapt_drills(context, &tasks, (dc, probes), target, &say)?;
 
     let (_, first) = drills.first().context("no drill applies to this application")?;
-    match first.probe_names().as_slice() {
+    let mut names = Vec::from_iter(first.drills.iter().flat_map(ApplicationDrill::probe_names));
+    let mut known = BTreeSet::new();
+    names.retain(|name| known.insert(*name));
+    match names.as_slice() {
         [] => say(
             "There is no probe, so only Causeway is checked, if the application has agents. Add a probe with -probe.",
         ),
@@ -181,8 +178,8 @@ async fn run_on(
     if is_dry_run {
         return Ok(ExitCode::SUCCESS);
     }
-    let run = async |drill: &ApplicationDrill, _: &str, interrupt: &mut Interrupt| {
-        run_drill(context, drill, dc, target, interrupt).await
+    let run = async |turns: &Turns, name: &str, interrupt: &mut Interrupt| {
+        turns.run(context, (name, dc), target, interrupt).await
     };
     run_drills(context, &drills, times, run).await
 }
@@ -194,51 +191,95 @@ fn adapt_drills<'a>(
     (dc, probes): (&Datacenter, &[Probe]),
     target: &impl FaultTarget,
     say: &dyn Fn(&str),
-) -> anyhow::Result<Vec<(&'a str, ApplicationDrill)>> {
+) -> anyhow::Result<Vec<(&'a str, Turns)>> {
     let args = context.args;
+    // The programs of -inject may only be made for one datacenter.
+    let has_one_target = args.value("dc").is_some() || args.value("inject").is_some();
+    let layout = target.layout();
+
     let is_one_of_many = tasks.len() > 1;
-    let mut drills = Vec::<(&str, ApplicationDrill)>::new();
+    let mut planned = Vec::<(&str, Turns)>::new();
     let mut left_out = Vec::new();
     for DrillTask { name, text, source } in tasks {
-        let request =
-            DrillRequest { name, text, source: *source, dc, probes, hold: hold(args, *source)? };
-        let drill = match ApplicationDrill::new(request, target) {
-            Ok(drill) => drill,
+        let hold = hold(args, *source)?;
+        let adapt = |dc: &Datacenter| {
+            let request = DrillRequest { name, text, source: *source, dc, probes, hold };
+            ApplicationDrill::new(request, target)
+        };
+        let takes_turns = !has_one_target && layout.faults_follow_target(text);
+        let targets = if takes_turns { &layout.datacenters } else { slice::from_ref(dc) };
+        let mut turns = match Turns::plan(targets, dc, adapt) {
+            Ok(turns) => turns,
             Err(StepsError::DoesNotApply(_)) if is_one_of_many => {
                 left_out.push(name.as_str());
                 continue;
             }
             Err(error) => bail!("drill {name}: {error}"),
         };
-        let has_faults = drill.script.faults().next().is_some();
-        let misses_dc = args.value("dc").is_some() && has_faults && !drill.targets(dc);
-        let is_repeated = drills.iter().any(|(_, other)| other.actions == drill.actions);
-        if is_one_of_many && (misses_dc || is_repeated || drill.lacks_targets) {
+
+        if is_one_of_many {
+            let earlier = Vec::from_iter(planned.iter().flat_map(|(_, turns)| &turns.drills));
+            turns.leave_out(|drill| {
+                if drill.lacks_targets || misses_target(args, drill) {
+                    return Some("a fault has no target there");
+                }
+                let is_repeated = earlier.iter().any(|other| other.actions == drill.actions);
+                is_repeated.then_some("it would repeat another drill")
+            });
+        }
+        if turns.drills.is_empty() {
             left_out.push(name);
             continue;
         }
-
-        say(&format!("{name} will"));
-        drill.actions.iter().chain(&drill.warnings).for_each(|line| say(&format!("  {line}")));
-        if misses_dc {
-            say(&format!(
-                "  Warning: -dc={dc} does not select the target: the faults of {name} are in other datacenters."
-            ));
-        }
-        if args.value("for").is_some() && has_faults && !drill.holds_faults() {
-            say(&format!(
-                "  Warning: -for has no effect on {name}, whose faults end by themselves."
-            ));
-        }
-        drills.push((name, drill));
+        announce(args, name, &turns, say);
+        planned.push((name, turns));
     }
+
     if !left_out.is_empty() {
+        let spare = if has_one_target { format!(", spare {dc}") } else { String::new() };
         let names = left_out.join(", ");
         say(&format!(
-            "Left out, because they do not apply, spare {dc} or repeat another drill: {names}"
+            "Left out, because they do not apply{spare} or repeat another drill: {names}"
         ));
     }
-    Ok(drills)
+    Ok(planned)
+}
+
+/// Tells whether all faults are in other datacenters than that of `-dc`.
+fn misses_target(args: &ParsedArgs, drill: &ApplicationDrill) -> bool {
+    let has_faults = drill.script.faults().next().is_some();
+    args.value("dc").is_some() && has_faults && !drill.targets(&drill.dc)
+}
+
+/// Says what a drill will do in each turn, and then what it cannot notice.
+fn announce(args: &ParsedArgs, name: &str, turns: &Turns, say: &dyn Fn(&str)) {
+    let order = if turns.drills.len() > 1 { " take each datacenter in turn, and" } else { "" };
+    say(&format!("{name} will{order}"));
+
+    let actions = turns.drills.iter().flat_map(|drill| &drill.actions);
+    let warnings = turns.drills.iter().flat_map(|drill| &drill.warnings);
+    let mut known = BTreeSet::new();
+    for line in actions.filter(|line| known.insert(*line)) {
+        say(&format!("  {line}"));
+    }
+    for LeftOutDatacenter { name, reason } in &turns.left_out {
+        say(&format!("  leave out {name}: {reason}"));
+    }
+    for line in warnings.filter(|line| known.insert(*line)) {
+        say(&format!("  {line}"));
+    }
+
+    let drill = &turns.drills[0];
+    if misses_target(args, drill) {
+        say(&format!(
+            "  Warning: -dc={} does not select the target: the faults of {name} are in other datacenters.",
+            drill.dc
+        ));
+    }
+    let has_faults = drill.script.faults().next().is_some();
+    if args.value("for").is_some() && has_faults && !drill.holds_faults() {
+        say(&format!("  Warning: -for has no effect on {name}, whose faults end by themselves."));
+    }
 }
 
 /// Returns the drills that the arguments name.
@@ -270,42 +311,4 @@ fn hold(args: &ParsedArgs, source: DrillSource) -> anyhow::Result<Duration> {
     let hold = args.value("for").map(duration::parse).transpose().context("-for")?;
     ensure!(hold <= Some(HOLD_MAX), "-for must be at most {}", duration::format(HOLD_MAX));
     Ok(hold.unwrap_or(if source == DrillSource::BuiltIn { DEFAULT_HOLD } else { Duration::ZERO }))
-}
-
-/// Returns `None` if interrupted.
-async fn run_drill(
-    context: &DrillContext<'_>,
-    drill: &ApplicationDrill,
-    dc: &Datacenter,
-    target: &mut impl FaultTarget,
-    interrupt: &mut Interrupt,
-) -> anyhow::Result<Option<DrillReport>> {
-    let now = OffsetDateTime::now_utc();
-    let layout = target.layout();
-    let metadata = RunMetadata {
-        drill: drill.script.name.clone(),
-        about: drill.script.about.clone(),
-        plan: format!("{} with -dc={dc}", layout.name),
-        environment: layout.description.clone(),
-        began: now.format(&Rfc3339)?,
-        seed: context.seed,
-    };
-    let stop = CancellationToken::new();
-    let random = now.nanosecond().into();
-    let run_context = RunContext { progress: &context.progress, interrupt: &stop, random };
-    let mut running = pin!(runner::run(drill, target, &run_context));
-    let result = tokio::select! {
-        biased;
-        () = interrupt.wait() => {
-            context.progress.step("interrupted: clearing the faults");
-            stop.cancel();
-            running.await.and(Err(ApplicationError::Interrupted))
-        }
-        result = &mut running => result,
-    };
-    match result {
-        Ok(history) => Ok(Some(summary::report(metadata, &history))),
-        Err(ApplicationError::Interrupted) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
 }

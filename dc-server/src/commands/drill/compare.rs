@@ -1,13 +1,12 @@
 //! `causeway drill compare`: shows what changed between two runs of the same drills.
 
-use std::{io, path::Path, process::ExitCode};
+use std::{path::Path, process::ExitCode};
 
 use anyhow::bail;
-use cli::{
-    flags::{self, ArgumentCount, Flag},
-    terminal::Terminal,
-};
-use drills::report::{compare, files, text::Colours};
+use cli::flags::{self, ArgumentCount, Flag};
+use drills::report::{compare, files};
+
+use super::output;
 
 const USAGE: &str = "\
 Usage: causeway drill compare [options] BEFORE AFTER
@@ -39,17 +38,14 @@ pub(super) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     let comparison =
         compare::compare(&files::read(Path::new(before))?, &files::read(Path::new(after))?);
     match args.value("format") {
-        None | Some("pretty") => print!("{}", compare::write(&comparison, colours())),
+        None | Some("pretty") => print!(
+            "{}",
+            compare::write(&comparison, output::text_format(output::stdout_terminal()))
+        ),
         Some("json") => println!("{}", serde_json::to_string_pretty(&comparison)?),
         Some(other) => bail!("invalid -format {other:?}: use pretty or json"),
     }
     Ok(if comparison.passed { ExitCode::SUCCESS } else { ExitCode::from(REGRESSION) })
-}
-
-/// Returns whether standard output shows colours.
-pub(super) fn colours() -> Colours {
-    let has_colours = Terminal::of(io::stdout()).is_some_and(|terminal| terminal.has_colours);
-    if has_colours { Colours::Terminal } else { Colours::None }
 }
 
 #[cfg(test)]

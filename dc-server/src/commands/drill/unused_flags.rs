@@ -2,7 +2,7 @@
 
 use cli::flags::ParsedArgs;
 
-const REPORT: &[&str] = &["report", "format"];
+const REPORT: &[&str] = &["report", "format", "detailed"];
 const TOKEN: &[&str] = &["token", "token-file"];
 const TLS: &[&str] = &["ca-file", "ca-path", "client-cert", "client-key", "tls-server-name"];
 const PROJECTS: &[&str] = &["compose", "project", "dry-run"];

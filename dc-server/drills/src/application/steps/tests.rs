@@ -81,3 +81,13 @@ fn both_sides_list_the_records_after_a_lossy_link() {
     let text = format!("{}\n{DATA_PROBE}", built_in("heavy-loss"));
     assert_eq!(adapt(&SHOP, DrillSource::BuiltIn, &text).unwrap().probes[0].list_places.len(), 2);
 }
+
+#[test]
+fn faults_follow_the_target_unless_they_name_it_or_hit_all_datacenters() {
+    let follows = |nodes: &str| {
+        let text = format!("about = ''\n[[step]]\nbreak = 'kill'\nnodes = {nodes}");
+        sample::target(&SHOP).layout().faults_follow_target(&text)
+    };
+    assert!(follows("'{dc}'") && follows("'{others}'") && follows("'db1.{dc}'"));
+    assert!(!follows("'dc2'") && !follows("['{dc}', '{others}']"));
+}

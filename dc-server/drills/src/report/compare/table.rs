@@ -3,13 +3,13 @@
 use crate::report::{
     compare::{Comparison, DrillComparison, FigureChange, LimitChange, LimitOutcome},
     figures,
-    text::{Colours, verdict_style},
+    text::{TextFormat, verdict_style},
     text_layout::{TextPage, TextStyle},
 };
 
 /// Regressions first.
-pub fn write(comparison: &Comparison, colours: Colours) -> String {
-    let mut page = TextPage::new(colours);
+pub fn write(comparison: &Comparison, format: TextFormat) -> String {
+    let mut page = TextPage::new(format);
     for change in &comparison.drills {
         drill(&mut page, change);
         page.newline();
@@ -53,7 +53,7 @@ fn drill(page: &mut TextPage, change: &DrillComparison) {
         page.row(&[
             (10, before.0, before.1),
             (10, after.0, after.1),
-            (40, TextStyle::Plain, &limit.what),
+            (page.scale(40), TextStyle::Plain, &limit.what),
             (0, TextStyle::Plain, &measured(limit)),
         ]);
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     drill::summary::{RunMetadata, without_result},
-    report::{sample, text::Colours},
+    report::{sample, text::TextFormat},
 };
 
 fn with(figures: &[(&str, f64)]) -> DrillReport {
@@ -45,7 +45,7 @@ fn regressions_come_first() {
 
         Limits that were met before are not met now.
     "#]]
-    .assert_eq(&write(&comparison, Colours::None));
+    .assert_eq(&write(&comparison, TextFormat::PIPE));
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn unmatched_drills_are_listed() {
     let comparison = compare(&[sample::report()], &[other]);
     assert_eq!(comparison.only_before, ["lose-datacenter on two-dc"]);
     assert_eq!(comparison.only_after, ["lose-datacenter on three-dc"]);
-    let text = write(&comparison, Colours::None);
+    let text = write(&comparison, TextFormat::PIPE);
     assert!(text.contains("no drill on the same plan in common"), "{text}");
 }
 

@@ -1,12 +1,10 @@
 //! The top of the page: the verdict, the recovery times and the lost records. It says each of these once, and is short
 //! enough to leave room for the plot on the first screen.
 
-use std::cmp::Reverse;
-
 use maud::{Markup, html};
 
 use super::{format_date, result_icon, verdict_class};
-use crate::report::{DrillReport, LimitResult, text};
+use crate::report::{DatacenterReport, DrillReport, LimitResult, files, text};
 
 /// One row of cards. The table of limits has the others.
 const CARDS_MAX: usize = 4;
@@ -15,7 +13,7 @@ const CARDS_MAX: usize = 4;
 const UNMET_MAX: usize = 3;
 
 pub(super) fn section(report: &DrillReport) -> Markup {
-    let cards = cards(report);
+    let cards = report.headlines(CARDS_MAX);
     let is_shown = |limit: &LimitResult| cards.iter().any(|card| std::ptr::eq(*card, limit));
     let unmet = Vec::from_iter(report.limits.iter().filter(|it| !it.is_met() && !is_shown(it)));
     let (listed, more) = unmet.split_at(unmet.len().min(UNMET_MAX));
@@ -26,6 +24,7 @@ pub(super) fn section(report: &DrillReport) -> Markup {
                 "Drill " b { (report.drill) } " · " (report.about) " · " span.when { (format_date(&report.began)) }
             }
             h1 { (result_icon(report.verdict)) span { (text::result_sentence(report)) } }
+            @if !report.datacenters.is_empty() { (turns(report)) }
             @if !cards.is_empty() { dl.figures { @for limit in &cards { (card(limit)) } } }
             @if !listed.is_empty() {
                 ul.exceeded {
@@ -39,13 +38,16 @@ pub(super) fn section(report: &DrillReport) -> Markup {
     }
 }
 
-/// Returns the limits for the cards in their usual order. If there are too many, those that were met are left out first.
-fn cards(report: &DrillReport) -> Vec<&LimitResult> {
-    let mut cards = Vec::from_iter(report.limits.iter().enumerate().filter(|(_, it)| it.headline));
-    cards.sort_by_key(|(_, limit)| Reverse(limit.verdict));
-    cards.truncate(CARDS_MAX);
-    cards.sort_by_key(|(position, _)| *position);
-    cards.into_iter().map(|(_, limit)| limit).collect()
+/// Says which datacenter the page shows, and links to the pages of all.
+fn turns(report: &DrillReport) -> Markup {
+    html! {
+        p.note {
+            "The drill took each datacenter in turn. This page shows " b { (report.plan) } ". All results:"
+            @for DatacenterReport { name, report } in &report.datacenters {
+                " " a href=(files::datacenter_page(name)) { (name) " (" (report.verdict.label().to_lowercase()) ")" }
+            }
+        }
+    }
 }
 
 fn card(limit: &LimitResult) -> Markup {

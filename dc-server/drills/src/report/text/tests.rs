@@ -1,7 +1,7 @@
 //! Text output.
 
 use super::*;
-use crate::report::sample;
+use crate::report::{sample, terminal};
 
 #[test]
 fn summary_shows_timeline_limits_and_result() {
@@ -36,11 +36,11 @@ fn summary_shows_timeline_limits_and_result() {
         1 of 2 limits was exceeded.
           no acknowledged write is lost: 1 of 96
     "#]]
-    .assert_eq(&write(&sample::report(), Colours::None));
+    .assert_eq(&write(&sample::report(), TextFormat::PIPE));
 }
 
 #[test]
-fn lines_have_at_most_100_columns() {
+fn lines_fit_the_width() {
     let mut report = sample::report();
     for i in 0..12 {
         let mut series = report.series[0].clone();
@@ -49,14 +49,25 @@ fn lines_have_at_most_100_columns() {
     }
     report.limits[0].measured = "long ".repeat(60);
     report.timeline[1].what = "x".repeat(500);
-    let text = write(&report, Colours::None);
-    let longest = text.lines().map(|line| line.chars().count()).max();
-    assert!(longest.is_some_and(|longest| longest <= 100), "{text}");
+    report.limits[1].what = "long ".repeat(20);
+    report.limits[1].limit = "long ".repeat(20);
+    report.timeline[1].who = "x".repeat(50);
+    report.add_limits([LimitResult::skipped_step("promote dc2", "no primary".to_owned())]);
+    for width in 50..=160 {
+        let format = TextFormat { width, has_colours: false };
+        for text in [write(&report, format), terminal::write(&report, format)] {
+            let longest = text.lines().map(|line| line.chars().count()).max();
+            assert!(longest.is_some_and(|longest| longest <= width), "{width}\n{text}");
+        }
+    }
 }
 
 #[test]
 fn colours_are_optional() {
     let report = sample::report();
-    assert!(!write(&report, Colours::None).contains('\x1b'));
-    assert!(write(&report, Colours::Terminal).contains("\x1b[1;31mFAIL\x1b[0m"));
+    assert!(!write(&report, TextFormat::PIPE).contains('\x1b'));
+    assert!(
+        write(&report, TextFormat { has_colours: true, ..TextFormat::PIPE })
+            .contains("\x1b[1;31mFAIL\x1b[0m")
+    );
 }

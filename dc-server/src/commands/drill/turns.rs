@@ -1,0 +1,149 @@
+//! Lets a drill of a Compose project take each datacenter in turn. The loss of an idle standby says nothing about the loss
+//! of the datacenter that does the work.
+//!
+//! The report is saved after each turn, with the remaining turns as not tested. So even after a crash, no file says that the
+//! drill has passed.
+
+use cli::interrupt::Interrupt;
+use drills::{
+    application::{
+        ApplicationError,
+        steps::{ApplicationDrill, StepsError},
+        target::FaultTarget,
+    },
+    processes::progress::ProgressReporter,
+    report::{
+        DatacenterReport,
+        datacenters::{self, LeftOutDatacenter},
+        files,
+    },
+};
+use topology::Datacenter;
+
+use super::{
+    DrillContext,
+    application_run::run_drill,
+    series::{RunEnd, no_result},
+};
+
+/// A drill, adapted to each of its targets.
+pub(super) struct Turns {
+    pub(super) drills: Vec<ApplicationDrill>,
+    pub(super) left_out: Vec<LeftOutDatacenter>,
+}
+
+impl Turns {
+    /// Adapts a drill to each datacenter. Fails if it applies to none, with the reason for `default`, or if a probe cannot run in one of the turns.
+    pub(super) fn plan(
+        datacenters: &[Datacenter],
+        default: &Datacenter,
+        adapt: impl Fn(&Datacenter) -> Result<ApplicationDrill, StepsError>,
+    ) -> Result<Self, StepsError> {
+        let mut drills = Vec::new();
+        let mut errors = Vec::new();
+        for dc in datacenters {
+            match adapt(dc) {
+                Ok(drill) => drills.push(drill),
+                Err(error) => errors.push((dc, error)),
+            }
+        }
+
+        if drills.is_empty() {
+            let position = errors.iter().position(|(dc, _)| *dc == default).unwrap_or_default();
+            return Err(errors.swap_remove(position).1);
+        }
+
+        let left_out = errors.into_iter().map(|(dc, error)| match error {
+            // A file can name containers that only some datacenters have.
+            StepsError::DoesNotApply(_) | StepsError::File(_) => {
+                Ok(LeftOutDatacenter { name: dc.to_string(), reason: error.to_string() })
+            }
+            StepsError::Probe { probe, reason } => {
+                let reason = format!(
+                    "{reason}, when {dc} is the target. To drill only one datacenter, add -dc"
+                );
+                Err(StepsError::Probe { probe, reason })
+            }
+        });
+        Ok(Self { drills, left_out: left_out.collect::<Result<_, _>>()? })
+    }
+
+    /// Leaves out the turns for which there is a reason.
+    pub(super) fn leave_out(&mut self, reason: impl Fn(&ApplicationDrill) -> Option<&'static str>) {
+        self.drills.retain(|drill| {
+            let Some(reason) = reason(drill) else { return true };
+            self.left_out
+                .push(LeftOutDatacenter { name: drill.dc.to_string(), reason: reason.to_owned() });
+            false
+        });
+    }
+
+    /// Runs all turns. `name` is the directory of the report, which shows the turn of `default` if all turns pass.
+    pub(super) async fn run(
+        &self,
+        context: &DrillContext<'_>,
+        (name, default): (&str, &Datacenter),
+        target: &mut impl FaultTarget,
+        interrupt: &mut Interrupt,
+    ) -> anyhow::Result<RunEnd> {
+        if let ([only], []) = (self.drills.as_slice(), self.left_out.as_slice()) {
+            return Ok(run_drill(context, only, target, interrupt).await?.into());
+        }
+
+        let pending = self.drills.iter().map(|drill| {
+            let report = no_result(
+                context,
+                &drill.script.name,
+                "the drill ended before this turn".to_owned(),
+            )?;
+            Ok(DatacenterReport { name: drill.dc.to_string(), report })
+        });
+        let mut turns = pending.collect::<anyhow::Result<Vec<_>>>()?;
+        let combine = |turns: &[_]| datacenters::combine(turns, &self.left_out, default.as_str());
+        let mut is_aborted = false;
+        for (index, drill) in self.drills.iter().enumerate() {
+            let ApplicationDrill { script, dc, .. } = drill;
+            context.progress.step(&format!(
+                "\n{} for {dc} ({} of {})",
+                script.name,
+                index + 1,
+                turns.len()
+            ));
+            turns[index].report = match run_drill(context, drill, target, interrupt).await {
+                Ok(Some(report)) => {
+                    context.progress.flush();
+                    if context.format.text().is_some() {
+                        context.format.print(&report)?;
+                    }
+                    report
+                }
+                Ok(None) if index == 0 => return Ok(RunEnd::Interrupted),
+                Ok(None) => {
+                    is_aborted = true;
+                    no_result(context, &script.name, "it was interrupted".to_owned())?
+                }
+                Err(error) => match error.downcast_ref() {
+                    // The other turns would wait for the same probe.
+                    Some(ApplicationError::Probe { .. }) if index == 0 => return Err(error),
+                    cause => {
+                        context.progress.step(&format!("no result for {dc}: {error:#}"));
+                        // The next fault would come on top of one that is still in place.
+                        is_aborted = matches!(cause, Some(ApplicationError::Clear { .. }));
+                        no_result(context, &script.name, format!("{error:#}"))?
+                    }
+                },
+            };
+            files::write(&context.report_dir.join(name), &combine(&turns))?;
+            if is_aborted {
+                break;
+            }
+        }
+
+        let report = combine(&turns);
+        context.progress.flush();
+        if let Some(format) = context.format.text() {
+            print!("{}", datacenters::write(&report, &self.left_out, format));
+        }
+        Ok(if is_aborted { RunEnd::Aborted(report) } else { RunEnd::Completed(report) })
+    }
+}

@@ -12,7 +12,8 @@
 # make test-all          also the other simulations and tests with processes, which `make test-rest` runs alone
 # make release-check     before a release: all that CI leaves out; needs root and Docker, and can be resumed
 #
-# make compose           test the image with docs/start/containers.md and with files for Consul's image; CI runs it
+# make compose           run the commands of the README in Docker, and test the image with docs/start/containers.md, with
+#                        docs/start/mac-and-windows.md and with files for Consul's image; CI runs it
 # make verify            check formatting, lints, documentation, scripts and generated files; changes no file
 # make fix               format the code and apply the fixes that clippy suggests
 # make soak              run all simulations with fresh seeds for MINUTES (30); release-check runs ten
@@ -253,6 +254,7 @@ alerts: tested
 compose: tested
 	@tests/tools/install.sh containers compose
 	tests/compose/image.py $(TESTED) $(SCENARIOS)
+	$(if $(SCENARIOS),,tests/compose/first_uses.py $(TESTED))
 
 aws-test: tested
 	@tests/tools/install.sh moto

@@ -151,7 +151,7 @@ for group; do
       ;;
     images) debian mmdebstrap:mmdebstrap ip:iproute2 ;;
     compose)
-      debian curl:curl ca-certificates
+      debian curl:curl dig:bind9-dnsutils ca-certificates
       required traefik 3.7
       ;;
     kubernetes) kubernetes ;;

@@ -42,7 +42,7 @@ pub fn run_other_program(start: &StartContext) -> Option<ExitCode> {
     EXPECTED_PROGRAMS.iter().any(|expected| Path::new(&program).ends_with(expected)).then(|| {
         let version = env!("CARGO_PKG_VERSION");
         eprintln!(
-            "cannot run {name}: this image has no such program. The image causeway:{version}-shell has sh, curl and wget"
+            "cannot run {name}: this image has no such program. Only causeway:{version}-shell has sh, curl and wget, and it has no bash"
         );
         NOT_FOUND.into()
     })

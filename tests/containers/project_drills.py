@@ -30,6 +30,7 @@ LOSE = ("lose-datacenter", "-dc=dc2", "-probes=probes.toml")
 CUT = ("split-wan", "-dc=dc2", "-probes=probes.toml")
 BRIEFLY = "-for=3s"
 OUTAGE = "longest outage of shop from dc1"
+RECOVERY = "the application has recovered after the fault"
 
 
 def probe(host: str, origin: str = "dc1", outage_max: str = "3s") -> str:
@@ -264,14 +265,40 @@ def idle_standby(project: Project) -> None:
 
 
 def interrupted_turn(project: Project) -> None:
-    """dc1 has passed when the drill is killed during the loss of dc2."""
+    """The drill is killed during the loss of dc2, after dc1 has passed. The next one is killed in its first turn."""
     project.up({"client": service(None), "web1": service("dc1"), "web2": service("dc2")})
     project.write("probes.toml", probe("127.0.0.1", origin="client"))
-    process = project.start("lose-datacenter", "-probes=probes.toml", "-for=10s")
-    wait_until("the drill has killed web2", lambda: project.status("web2") == "exited")
-    output = stop(process, signal.SIGKILL)
-    report = read_report(project.directory / "reports/lose-datacenter", 1, output)
-    report.expect({"the drill runs to its end": "not-tested", "the drill passes for dc2": "not-tested"})
+
+    def kill_during_loss(name: str) -> Report:
+        process = project.start("lose-datacenter", "-probes=probes.toml", "-for=10s")
+        wait_until(f"the drill has killed {name}", lambda: project.status(name) == "exited")
+        output = stop(process, signal.SIGKILL)
+        project.command("clear")
+        return read_report(project.directory / "reports/lose-datacenter", 1, output)
+
+    unfinished = {"the drill runs to its end": "not-tested"}
+    kill_during_loss("web2").expect({**unfinished, "the drill passes for dc2": "not-tested"})
+    project.drill(*LOSE, BRIEFLY).expect({})
+    kill_during_loss("web1").expect(unfinished)
+
+
+def stale_name(project: Project) -> None:
+    """The name still resolves, but only to the killed container."""
+    project.up({"client": service("dc1"), "web": service("dc2")})
+    address = run("docker", "exec", project.container("web"), "hostname", "-i")
+    project.write("probes.toml", f'[[probe]]\nname = "name"\ndns = "{address}"\noutage_max = "2s"\n')
+    project.drill(*LOSE, BRIEFLY).expect({"longest outage of name": "exceeded"})
+
+
+def server_exits_cleanly(project: Project) -> None:
+    """db finds its PID file and exits with 0. It is no job, and the turn of dc2 is not blamed for it."""
+    check = {"test": "wget -qO- http://127.0.0.1/", "interval": "1h"}
+    db = service("dc1", f"[ -e /tmp/pid ] || exec {SERVE}", healthcheck=check)
+    project.up({"client": service(None), "db": db, "web2": service("dc2")})
+    steps = 'about = "Lose one"\nrecovery = "3s"\nstep = [{ break = "kill", nodes = "{dc}" }]\n'
+    project.write("lose.toml", steps + probe("127.0.0.1", origin="client"))
+    turns = {"the drill passes for dc1": "exceeded", "the drill passes for dc2": "not-tested"}
+    project.drill("run", "lose.toml").expect({RECOVERY: "exceeded", **turns})
 
 
 def shared_volume(project: Project) -> None:
@@ -300,14 +327,14 @@ def rare_health_check(project: Project) -> None:
     def drill(fault: str) -> Report:
         steps = f'about = "Lose dc2"\nrecovery = "20s"\nstep = [{{ break = "{fault}", nodes = "dc2" }}]\n'
         project.write("lose.toml", steps + probe("web1"))
-        wait_until("db is healthy", lambda: project.inspect("db", "State.Health.Status") == "healthy")
         return project.drill("run", "lose.toml")
 
     drill("kill").expect({})
     drill("freeze").expect({})
+    # Without app, Compose does not wait for the first check, so Docker has never seen the new container healthy.
     project.compose("rm", "--stop", "--force", "app")
     project.up({"web1": service("dc1"), "db": {**db, "environment": {"AFTER_CRASH": "demote"}}})
-    drill("kill").expect({"the application has recovered after the fault": "exceeded"})
+    drill("kill").expect({RECOVERY: "exceeded"})
 
 
 SCENARIOS = {
@@ -317,6 +344,8 @@ SCENARIOS = {
         depends_on,
         idle_standby,
         interrupted_turn,
+        server_exits_cleanly,
+        stale_name,
         shared_volume,
         finished_job,
         restarting_container,

@@ -17,6 +17,7 @@
 mod agent;
 pub mod companion;
 pub mod compose;
+mod down_addresses;
 pub mod evidence;
 mod lister;
 mod observer;

@@ -103,6 +103,11 @@ pub enum RenderError {
     #[error(transparent)]
     Program(#[from] ProgramError),
     #[error(
+        "{path} is not empty: use a new or empty directory. To replace an earlier project, run docker-compose down -v in it, \
+         and delete it"
+    )]
+    NotEmpty { path: PathBuf },
+    #[error(
         "proxies in containers reach other datacenters only through mesh gateways: add \
          mesh_gateways = 1 to the plan"
     )]
@@ -132,7 +137,7 @@ pub fn render(settings: &RenderSettings) -> Result<RenderedPlan, RenderError> {
     files::create_dir(dir).map_err(|source| ProcessesError::File { path: dir.clone(), source })?;
     let is_empty = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none());
     if !is_empty {
-        return Err(ProcessesError::NotEmpty { path: dir.clone() }.into());
+        return Err(RenderError::NotEmpty { path: dir.clone() });
     }
 
     let layout = create_layout(plan, *subnet, dir)?;

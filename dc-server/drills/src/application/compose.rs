@@ -251,8 +251,6 @@ impl FaultTarget for ComposeTarget {
     ) -> Result<(), ApplicationError> {
         self.refresh().await?;
         self.events.clear();
-        // What an earlier drill of the same command has left stopped is no result of this one.
-        self.members.iter_mut().for_each(|member| member.should_run = false);
         // An earlier drill of the same command may just have restarted containers.
         self.layout.started_by =
             self.layout.started_by.max(discovery::start_deadline(&self.members));
@@ -289,6 +287,15 @@ impl FaultTarget for ComposeTarget {
         discovery::find_agents(&mut self.members, &self.image, self.token.as_deref(), deadline)
             .await?;
         self.layout.members = Some(members::inventory(&self.members));
+
+        // A check that Docker has not run yet must also pass after the fault, if it passes now.
+        if self.active.is_empty() {
+            let unknown = self.members.iter().filter(|it| it.place.is_some() && !it.was_healthy);
+            self.passed_checks.check(unknown.map(|member| &member.container)).await;
+            for Member { container, was_healthy, .. } in &mut self.members {
+                *was_healthy |= self.passed_checks.has_passed(container);
+            }
+        }
         Ok(())
     }
 
@@ -344,11 +351,12 @@ impl FaultTarget for ComposeTarget {
 
     fn not_recovered(&self) -> Vec<String> {
         let expected = self.members.iter().enumerate().filter(|(_, it)| it.must_recover());
-        let problems = expected.filter_map(|(index, Member { container, was_healthy, .. })| {
+        let problems = expected.filter_map(|(index, member)| {
+            let container = &member.container;
             let state = match self.passed_checks.problem(container) {
-                _ if container.has_finished() => return None,
+                _ if member.has_finished() => return None,
                 _ if !container.is_running() => "not running",
-                Some(health) if *was_healthy => health,
+                Some(health) if member.was_healthy => health,
                 Some(_) | None => return None,
             };
             Some(format!("{} is {state}", members::title(&self.members, index)))
@@ -358,7 +366,7 @@ impl FaultTarget for ComposeTarget {
 
     fn finished_jobs(&self) -> Vec<String> {
         let all = self.members.iter().enumerate();
-        let finished = all.filter(|(_, it)| it.must_recover() && it.container.has_finished());
+        let finished = all.filter(|(_, it)| it.must_recover() && it.has_finished());
         finished.map(|(index, _)| members::title(&self.members, index)).collect()
     }
 

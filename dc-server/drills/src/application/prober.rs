@@ -10,13 +10,16 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep},
 };
 use tokio_util::sync::CancellationToken;
+use topology::Datacenter;
 
 use super::{
+    down_addresses::DownAddresses,
     lister::Lister,
     origin::{Origin, Place},
     outage::{self, Attempt, AttemptResult, Outage},
-    probe::{Probe, ProbeCheck, quote},
+    probe::{Probe, ProbeAction, ProbeCheck, quote},
     records::{self, LIST_DELAY, SERIES_LEN},
+    request::NetworkRequest,
 };
 
 /// How long a probe must work before the first fault.
@@ -30,6 +33,8 @@ pub struct PlacedProbe {
     /// The name that it shares with the same probe in other places.
     pub(super) definition: String,
     pub(super) origin: Origin,
+    /// The datacenter of the origin.
+    pub(super) dc: Option<Datacenter>,
     /// For a data probe: where it usually lists the records, and then the stand-ins.
     pub(super) list_places: Vec<Place>,
 }
@@ -52,17 +57,26 @@ pub(super) struct Prober {
     pub(super) origin: Origin,
     /// `None` unless it is a data probe.
     pub(super) lister: Option<Lister>,
+    down_addresses: DownAddresses,
     start: Instant,
     /// Sorted by their start.
     attempts: Mutex<Vec<Attempt>>,
 }
 
 impl Prober {
-    pub(super) fn new(placed: PlacedProbe, start: Instant) -> Self {
-        let PlacedProbe { probe, definition, origin, list_places } = placed;
+    pub(super) fn new(placed: PlacedProbe, down_addresses: DownAddresses, start: Instant) -> Self {
+        let PlacedProbe { probe, definition, origin, list_places, .. } = placed;
         let lister =
             probe.data.clone().map(|data| Lister::new(data, list_places, probe.timeout, start));
-        Self { probe, definition, origin, lister, start, attempts: Mutex::default() }
+        Self {
+            probe,
+            definition,
+            origin,
+            lister,
+            down_addresses,
+            start,
+            attempts: Mutex::default(),
+        }
     }
 
     /// Finds an unused series for a data probe, and shows with its last number that a written record is listed once.
@@ -130,7 +144,11 @@ impl Prober {
     }
 
     async fn execute(&self, check: &ProbeCheck, within: Duration) -> Result<String, String> {
-        check.accept(self.origin.perform(&check.action, within).await?)
+        let reply = self.origin.perform(&check.action, within).await?;
+        if matches!(check.action, ProbeAction::Network(NetworkRequest::Dns { .. })) {
+            self.down_addresses.check(&reply.text)?;
+        }
+        check.accept(reply)
     }
 
     pub(super) fn calm_since(&self, since: Duration) -> Option<Duration> {

@@ -76,6 +76,8 @@ impl FaultPrograms {
             agents,
             notes: Vec::new(),
             warnings: Vec::new(),
+            published: BTreeMap::new(),
+            down_addresses: Default::default(),
             started_by: Instant::now(),
         };
         Ok(Self { commands, layout, active: BTreeMap::new() })

@@ -3,7 +3,10 @@
 //! A request is a value, so that a [companion](super::companion) can send it from the network of a container. Each one
 //! opens a new connection, like a new client of the application.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    time::Duration,
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -59,6 +62,21 @@ pub(super) struct Reply {
 }
 
 impl NetworkRequest {
+    /// Returns the port to which it connects, if that is on the loopback address.
+    pub(super) fn local_port(&self) -> Option<u16> {
+        let uri: Uri = match self {
+            Self::Http(request) => request.url.parse().ok()?,
+            Self::Tcp(address) => address.parse().ok()?,
+            Self::Dns { server, .. } => server.as_ref()?.parse().ok()?,
+        };
+        let host = uri.host()?;
+        let is_local = host.trim_matches(['[', ']']).parse().map_or_else(
+            |_| host.rsplit('.').next() == Some("localhost"),
+            |ip: IpAddr| ip.is_loopback(),
+        );
+        is_local.then(|| port_of(&uri))
+    }
+
     /// Sends the request from the network of this process.
     pub(super) async fn send(&self, within: Duration) -> Result<Reply, String> {
         let exchange = async {
@@ -70,6 +88,10 @@ impl NetworkRequest {
         };
         timeout(within, exchange).await.unwrap_or_else(|_| Err(timed_out(within)))
     }
+}
+
+fn port_of(uri: &Uri) -> u16 {
+    uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 })
 }
 
 pub(super) fn timed_out(within: Duration) -> String {
@@ -114,8 +136,7 @@ impl HttpRequest {
         let (uri, request) = self.build()?;
         let host = uri.host().unwrap_or_default();
         let is_tls = uri.scheme_str() == Some("https");
-        let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let stream = connect(&format!("{host}:{port}")).await?;
+        let stream = connect(&format!("{host}:{}", port_of(&uri))).await?;
         let reply = if is_tls {
             let name = host.trim_matches(['[', ']']);
             let stream = self.connector()?.connect(name, stream).await;
@@ -188,6 +209,16 @@ mod tests {
         let headers = vec![("host".to_owned(), "shop".to_owned())];
         let (_, request) = HttpRequest { headers, ..HttpRequest::get("http://a") }.build().unwrap();
         assert_eq!(Vec::from_iter(request.headers().get_all(HOST)), ["shop"]);
+    }
+
+    #[test]
+    fn only_the_loopback_address_has_local_ports() {
+        let http = |url| NetworkRequest::Http(HttpRequest::get(url)).local_port();
+        assert_eq!(
+            ["http://web.localhost/", "http://[::1]:81/", "http://web:82/"].map(http),
+            [Some(80), Some(81), None]
+        );
+        assert_eq!(NetworkRequest::Tcp("127.0.0.1:8601".to_owned()).local_port(), Some(8601));
     }
 
     #[test]

@@ -31,7 +31,7 @@ use self::terminal::Terminal;
 use super::{
     ApplicationError,
     observer::Observer,
-    prober::Prober,
+    prober::{PlacedProbe, Prober},
     records::{LIST_DELAY, Listing},
     steps::ApplicationDrill,
     summary::{ApplicationHistory, ProbeHistory},
@@ -102,6 +102,9 @@ pub async fn run<T: FaultTarget>(
     let layout = target.layout().clone();
     let terminal = Terminal::new(context.progress, start);
     let left_out = drill.optional_steps.iter().map(|line| format!("Left out: {line}"));
+    let prober = |placed: &PlacedProbe| {
+        Arc::new(Prober::new(placed.clone(), layout.down_addresses.clone(), start))
+    };
     let mut runner = Runner {
         drill,
         target,
@@ -109,7 +112,7 @@ pub async fn run<T: FaultTarget>(
         terminal: &terminal,
         start,
         inspected: start,
-        probers: drill.probes.iter().map(|it| Arc::new(Prober::new(it.clone(), start))).collect(),
+        probers: drill.probes.iter().map(prober).collect(),
         listings: vec![Vec::new(); drill.probes.len()],
         observer: Observer::start(&layout.agents, start),
         healthy: Vec::new(),

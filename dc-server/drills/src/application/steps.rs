@@ -39,7 +39,7 @@ pub struct ApplicationDrill {
     pub(super) hold: Duration,
     /// What will be done, in lines.
     pub actions: Vec<String>,
-    /// What the probes cannot notice, in sentences.
+    /// Why the result of a probe may mislead, in sentences.
     pub warnings: Vec<String>,
     /// What `{dc}` stands for. A cut takes this datacenter away, if it is one of the two sides.
     pub dc: Datacenter,
@@ -162,6 +162,7 @@ impl ApplicationDrill {
         let blind_spots =
             drill.probes.iter().filter_map(|placed| blind_spot(placed, &drill.script, layout));
         drill.warnings.extend(blind_spots);
+        drill.describe_lost_probes(layout);
         drill.describe_lists(layout);
         if request.source == DrillSource::File {
             let keys = DrillScript::federation_keys(request.text).into_iter();
@@ -170,6 +171,35 @@ impl ApplicationDrill {
             }));
         }
         Ok(drill)
+    }
+
+    /// Names the probes that depend on the datacenter which the faults stop.
+    fn describe_lost_probes(&mut self, layout: &ApplicationLayout) {
+        let loss = self.loss(&Vec::from_iter(self.script.faults()), layout);
+        let Some(loss) = loss.filter(|loss| !loss.is_cut) else { return };
+        let is_lost = |dc: &Datacenter| loss.datacenters.contains(dc);
+
+        for PlacedProbe { probe, definition, origin, dc, .. } in &self.probes {
+            let mut places = self.probes.iter().filter(|other| other.definition == *definition);
+            if let Some(dc) =
+                dc.as_ref().filter(|_| places.all(|it| it.dc.as_ref().is_some_and(is_lost)))
+            {
+                let line = format!(
+                    "not pass for {dc}: {definition} runs only there. Add another datacenter to its from"
+                );
+                push_new(&mut self.actions, line);
+            }
+            if let (Origin::Host, ProbeAction::Network(request)) = (origin, &probe.check.action)
+                && let Some((name, dc)) =
+                    request.local_port().and_then(|port| layout.published.get(&port))
+                && is_lost(dc)
+            {
+                self.warnings.push(format!(
+                    "Note that {} connects to the published port of {name}, so it cannot work without {dc}.",
+                    probe.name
+                ));
+            }
+        }
     }
 
     /// Says who lists the records during the faults, if the usual place cannot.
@@ -345,6 +375,7 @@ impl ApplicationDrill {
                     probe: Probe { name, ..probe.clone() },
                     definition,
                     origin: place.origin,
+                    dc: place.dc,
                     list_places,
                 });
             }

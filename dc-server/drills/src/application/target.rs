@@ -1,12 +1,16 @@
 //! What a drill needs from the place where the application runs.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use tokio::time::Instant;
 use topology::Datacenter;
 
 use super::{
-    ApplicationError, agent::Agent, evidence::FaultEvidence, origin::Place, prober::PlacedProbe,
+    ApplicationError, agent::Agent, down_addresses::DownAddresses, evidence::FaultEvidence,
+    origin::Place, prober::PlacedProbe,
 };
 use crate::drill::{blast_radius::FederationInventory, script::DrillFault};
 
@@ -28,6 +32,9 @@ pub struct ApplicationLayout {
     pub(super) notes: Vec<String>,
     /// Why the probes may pass although the application has no failover.
     pub(super) warnings: Vec<String>,
+    /// The ports of this machine that lead to a container in a datacenter, with that container's name and datacenter.
+    pub(super) published: BTreeMap<u16, (String, Datacenter)>,
+    pub(super) down_addresses: DownAddresses,
     /// Until then the application may still be starting, so the drill waits for it instead of giving up.
     pub(super) started_by: Instant,
 }

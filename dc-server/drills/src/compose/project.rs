@@ -230,13 +230,18 @@ pub fn instructions(layout: &FederationLayout, dir: &str) -> String {
         format!("        curl http://127.0.0.1:{}/    # {route}\n", route.addr.port())
     });
     let calls: String = calls.collect();
+    let drill = if datacenters.len() > 1 {
+        "Drill:  causeway drill lose-datacenter -compose=docker-compose.yml\n"
+    } else {
+        ""
+    };
     format!(
         "Written to {dir}. It contains private keys: keep it secret.\n\n\
          Start:  cd {dir} && docker-compose up -d --build\n\
          Test:   curl 'http://127.0.0.1:{FIRST_HTTP_HOST_PORT}/v1/catalog/nodes?dc={last}'\n{calls}\
          Status: causeway status -http-addr=127.0.0.1:{FIRST_HTTP_HOST_PORT}\n\
          Web UI: http://127.0.0.1:{FIRST_HTTP_HOST_PORT}/ui/\n\
-         Drill:  causeway drill lose-datacenter -compose=docker-compose.yml\n\
+         {drill}\
          Stop:   docker-compose down -v\n\n{published}"
     )
 }

@@ -49,14 +49,14 @@ fn settings(dir: &Path) -> RenderSettings {
     }
 }
 
+fn project_text(settings: ProjectSettings<'_>) -> String {
+    let plan = TopologyPlan::parse(PLAN).unwrap();
+    project::text(&create_layout(&plan, DEFAULT, Path::new("/nowhere")).unwrap(), settings)
+}
+
 #[test]
 fn project_has_one_network_per_datacenter_and_a_wan() {
-    let layout = FederationLayout::new(
-        &TopologyPlan::parse(PLAN).unwrap(),
-        |dc, node| DEFAULT.addresses(dc, node),
-        Path::new("/nowhere"),
-    );
-    let text = project::text(&layout, PROJECT);
+    let text = project_text(ProjectSettings { waits: false, ..PROJECT });
     let services = &text[text.find("services:").unwrap()..];
     expect![[r#"
         services:
@@ -96,24 +96,6 @@ fn project_has_one_network_per_datacenter_and_a_wan() {
             networks:
               b: { ipv4_address: 10.77.2.11 }
               wan: { ipv4_address: 10.77.130.11 }
-          # Makes `up -d` return when the federation answers. If it fails, see `docker-compose logs wait`.
-          wait:
-            <<: *node
-            command: ["topology", "wait", "-subnet=10.77.0.0/16", "/plan.toml"]
-            restart: "no"
-            stop_signal: SIGKILL
-            healthcheck: { disable: true }
-            volumes: ["./plan.toml:/plan.toml:ro"]
-            networks: ["a", "b"]
-            depends_on: ["a-server-1", "a-client-1", "b-server-1"]
-          # `docker-compose logs status` shows each change of `causeway status`.
-          status:
-            <<: *node
-            command: ["status", "-watch", "-http-addr=10.77.1.11:8500"]
-            stop_signal: SIGKILL
-            healthcheck: { disable: true }
-            networks: ["a"]
-            depends_on: { wait: { condition: service_completed_successfully } }
 
         volumes:
           a-server-1: {}
@@ -126,6 +108,33 @@ fn project_has_one_network_per_datacenter_and_a_wan() {
           wan: { ipam: { config: [{ subnet: 10.77.128.0/17 }] } }
     "#]]
     .assert_eq(services);
+}
+
+#[test]
+fn a_service_depends_on_the_job_that_waits_for_all_agents() {
+    let text = project_text(PROJECT);
+    let services = text[text.find("  wait:").unwrap()..text.find("\nvolumes:").unwrap()].lines();
+    let unindented: String = services.map(|line| format!("{}\n", &line[2..])).collect();
+    expect![[r#"
+        wait:
+          <<: *node
+          command: ["topology", "wait", "-subnet=10.77.0.0/16", "/plan.toml"]
+          restart: "no"
+          stop_signal: SIGKILL
+          healthcheck: { disable: true }
+          volumes: ["./plan.toml:/plan.toml:ro"]
+          networks: ["a", "b"]
+          depends_on: ["a-server-1", "a-client-1", "b-server-1"]
+        # `docker-compose logs status` shows each change of `causeway status`.
+        status:
+          <<: *node
+          command: ["status", "-watch", "-http-addr=10.77.1.11:8500"]
+          stop_signal: SIGKILL
+          healthcheck: { disable: true }
+          networks: ["a"]
+          depends_on: { wait: { condition: service_completed_successfully } }
+    "#]]
+    .assert_eq(&unindented);
 }
 
 #[test]

@@ -32,7 +32,7 @@ pub fn combine(
         verdict: turn.report.verdict,
         headline: false,
     }));
-    report.findings.extend(left_out.iter().map(ToString::to_string));
+    report.answers.extend(left_out.iter().map(ToString::to_string));
     report.datacenters = turns.to_vec();
     report
 }

@@ -14,7 +14,8 @@ pub fn write(report: &DrillReport, format: TextFormat) -> String {
     let mut page = TextPage::new(format);
     page.title(&format!("{}: {}", report.drill, report.about));
     text::list(&mut page, "Answers", TextStyle::Plain, &report.answers);
-    text::list(&mut page, "Findings", TextStyle::Bad, &report.findings);
+    let style = if report.has_passed() { TextStyle::Plain } else { TextStyle::Bad };
+    text::list(&mut page, "Findings", style, &report.findings);
 
     let met = report.headlines(HEADLINES_MAX).into_iter().filter(|limit| limit.is_met());
     let shown = Vec::from_iter(met.chain(report.limits.iter().filter(|limit| !limit.is_met())));

@@ -20,6 +20,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::DrillContext;
 
+/// Returns the name by which `drill compare` matches reports.
+pub(super) fn plan_name(drill: &ApplicationDrill, target: &impl FaultTarget) -> String {
+    format!("{} with -dc={}", target.layout().name, drill.dc)
+}
+
 /// Returns `None` if interrupted.
 pub(super) async fn run_drill(
     context: &DrillContext<'_>,
@@ -32,7 +37,7 @@ pub(super) async fn run_drill(
     let metadata = RunMetadata {
         drill: drill.script.name.clone(),
         about: drill.script.about.clone(),
-        plan: format!("{} with -dc={}", layout.name, drill.dc),
+        plan: plan_name(drill, target),
         environment: layout.description.clone(),
         began: now.format(&Rfc3339)?,
         seed: context.seed,

@@ -36,15 +36,19 @@ pub(super) async fn run_drills<T>(
     let mut reports = Vec::new();
     let mut interrupt = Interrupt::listen()?;
     let count = tasks.len() * times;
-    let runs = tasks.iter().flat_map(|task| (1..=times).map(move |number| (task, number)));
-    for (run, ((drill, task), number)) in runs.enumerate() {
+    let runs = tasks.iter().flat_map(|(drill, task)| {
+        (1..=times).map(move |number| {
+            let name = if times == 1 { (*drill).to_owned() } else { format!("{drill}-{number}") };
+            (*drill, task, name)
+        })
+    });
+    let runs = Vec::from_iter(runs);
+    replace_earlier_reports(context, runs.iter().map(|(drill, _, name)| (*drill, name.as_str())))?;
+
+    for (run, (drill, task, name)) in runs.into_iter().enumerate() {
         if count > 1 {
             context.progress.step(&format!("\n{drill} ({} of {count})", run + 1));
         }
-        let name = match times {
-            1 => (*drill).to_owned(),
-            _ => format!("{drill}-{number}"),
-        };
         match run_one(task, &name, &mut interrupt).await {
             Ok(RunEnd::Completed(report)) => {
                 show(context, &report, &name)?;
@@ -88,6 +92,28 @@ pub(super) async fn run_drills<T>(
         context.progress.step(&message);
     }
     Ok(if passed == count { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Replaces the reports that an earlier command has left for these runs, each a drill and its directory. If this command is
+/// killed, CI would otherwise read that they have passed.
+fn replace_earlier_reports<'a>(
+    context: &DrillContext<'_>,
+    runs: impl Iterator<Item = (&'a str, &'a str)>,
+) -> anyhow::Result<()> {
+    let mut replaced = Vec::new();
+    for (drill, name) in runs {
+        let dir = context.report_dir.join(name);
+        if dir.join(files::JSON).exists() {
+            let report =
+                no_result(context, drill, "it is still running, or was stopped".to_owned())?;
+            files::write(&dir, &report)?;
+            replaced.push((name.to_owned(), report));
+        }
+    }
+    if replaced.len() > 1 {
+        files::write_index(&context.report_dir, &replaced)?;
+    }
+    Ok(())
 }
 
 pub(super) fn no_result(

@@ -13,7 +13,7 @@ use drills::{
     },
     processes::progress::ProgressReporter,
     report::{
-        DatacenterReport,
+        DatacenterReport, DrillReport,
         datacenters::{self, LeftOutDatacenter},
         files,
     },
@@ -22,7 +22,7 @@ use topology::Datacenter;
 
 use super::{
     DrillContext,
-    application_run::run_drill,
+    application_run::{plan_name, run_drill},
     series::{RunEnd, no_result},
 };
 
@@ -90,37 +90,43 @@ impl Turns {
             return Ok(run_drill(context, only, target, interrupt).await?.into());
         }
 
-        let pending = self.drills.iter().map(|drill| {
-            let report = no_result(
-                context,
-                &drill.script.name,
-                "the drill ended before this turn".to_owned(),
-            )?;
-            Ok(DatacenterReport { name: drill.dc.to_string(), report })
-        });
-        let mut turns = pending.collect::<anyhow::Result<Vec<_>>>()?;
+        let not_run =
+            |drill| without_result(context, drill, target, "it did not get to this datacenter");
+        let mut turns = self.drills.iter().map(not_run).collect::<anyhow::Result<Vec<_>>>()?;
         let combine = |turns: &[_]| datacenters::combine(turns, &self.left_out, default.as_str());
         let mut is_aborted = false;
         for (index, drill) in self.drills.iter().enumerate() {
             let ApplicationDrill { script, dc, .. } = drill;
+            // This turn would be blamed for the damage of an earlier one.
+            let damage = target.not_recovered().join(", ");
+            if index > 0 && !damage.is_empty() {
+                turns[index] = without_result(
+                    context,
+                    drill,
+                    target,
+                    &format!("after an earlier turn, {damage}"),
+                )?;
+                continue;
+            }
+
             context.progress.step(&format!(
                 "\n{} for {dc} ({} of {})",
                 script.name,
                 index + 1,
                 turns.len()
             ));
-            turns[index].report = match run_drill(context, drill, target, interrupt).await {
+            match run_drill(context, drill, target, interrupt).await {
                 Ok(Some(report)) => {
                     context.progress.flush();
                     if context.format.text().is_some() {
                         context.format.print(&report)?;
                     }
-                    report
+                    turns[index].report = report;
                 }
                 Ok(None) if index == 0 => return Ok(RunEnd::Interrupted),
                 Ok(None) => {
                     is_aborted = true;
-                    no_result(context, &script.name, "it was interrupted".to_owned())?
+                    turns[index] = without_result(context, drill, target, "it was interrupted")?;
                 }
                 Err(error) => match error.downcast_ref() {
                     // The other turns would wait for the same probe.
@@ -129,10 +135,11 @@ impl Turns {
                         context.progress.step(&format!("no result for {dc}: {error:#}"));
                         // The next fault would come on top of one that is still in place.
                         is_aborted = matches!(cause, Some(ApplicationError::Clear { .. }));
-                        no_result(context, &script.name, format!("{error:#}"))?
+                        turns[index] =
+                            without_result(context, drill, target, &format!("{error:#}"))?;
                     }
                 },
-            };
+            }
             files::write(&context.report_dir.join(name), &combine(&turns))?;
             if is_aborted {
                 break;
@@ -146,4 +153,15 @@ impl Turns {
         }
         Ok(if is_aborted { RunEnd::Aborted(report) } else { RunEnd::Completed(report) })
     }
+}
+
+fn without_result(
+    context: &DrillContext<'_>,
+    drill: &ApplicationDrill,
+    target: &impl FaultTarget,
+    reason: &str,
+) -> anyhow::Result<DatacenterReport> {
+    let report = no_result(context, &drill.script.name, reason.to_owned())?;
+    let report = DrillReport { plan: plan_name(drill, target), ..report };
+    Ok(DatacenterReport { name: drill.dc.to_string(), report })
 }

@@ -119,6 +119,16 @@ struct HostConfig {
     network_mode: String,
     #[serde(default)]
     restart_policy: RestartPolicy,
+    /// By the port in the container.
+    port_bindings: Option<BTreeMap<String, Option<Vec<PortBinding>>>>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct PortBinding {
+    /// Empty if Docker chooses it.
+    #[serde(default)]
+    host_port: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -190,12 +200,24 @@ impl Container {
         self.state.running
     }
 
-    /// Tells whether it is a job that has done its work: it has exited with 0, and is not meant to run permanently, or
-    /// Docker is about to run it again.
+    /// Tells whether it is a job that has done its work: it publishes no port, and has exited with 0. With a restart policy
+    /// for permanent services, Docker must be about to run it again.
     pub(super) fn has_finished(&self) -> bool {
         let policy = self.host_config.restart_policy.name.as_str();
         let is_permanent = matches!(policy, "always" | "unless-stopped");
-        !self.is_running() && self.state.exit_code == 0 && (!is_permanent || self.state.restarting)
+        let has_succeeded = !self.is_running() && self.state.exit_code == 0;
+        has_succeeded
+            && self.port_bindings().next().is_none()
+            && (!is_permanent || self.state.restarting)
+    }
+
+    /// Returns the fixed ports of the host that lead to it.
+    pub(super) fn published_ports(&self) -> impl Iterator<Item = u16> {
+        self.port_bindings().filter_map(|binding| binding.host_port.parse().ok())
+    }
+
+    fn port_bindings(&self) -> impl Iterator<Item = &PortBinding> {
+        self.host_config.port_bindings.iter().flat_map(BTreeMap::values).flatten().flatten()
     }
 
     /// Returns its description after it has been removed.

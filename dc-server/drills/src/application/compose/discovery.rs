@@ -159,6 +159,10 @@ impl DiscoveredProject {
         let datacenters = Vec::from_iter(inventory.keys().map(Datacenter::as_str)).join(", ");
         let noun = if projects.len() == 1 { "project" } else { "projects" };
         let name = projects.join(", ");
+        let published = running().flat_map(|member| {
+            let ports = member.container.published_ports();
+            ports.filter_map(|port| Some((port, (member.name.clone(), member.place.clone()?))))
+        });
         let notes = [self.notes.clone(), warnings::doubtful_labels(&self.members)].concat();
         ApplicationLayout {
             description: format!(
@@ -171,6 +175,8 @@ impl DiscoveredProject {
             members: Some(inventory),
             notes,
             warnings: warnings::shared_resources(&self.members),
+            published: published.collect(),
+            down_addresses: Default::default(),
             started_by: self.started_by,
         }
     }

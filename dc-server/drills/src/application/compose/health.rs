@@ -38,8 +38,12 @@ impl DockerResult {
 impl PassedChecks {
     /// Returns Docker's status if the container has a health check that is not known to pass.
     pub(super) fn problem<'a>(&self, container: &'a Container) -> Option<&'a str> {
-        let has_passed = self.0.get(&container.id) == Some(&DockerResult::of(container));
-        container.health().filter(|health| *health != "healthy" && !has_passed)
+        container.health().filter(|health| *health != "healthy" && !self.has_passed(container))
+    }
+
+    /// Tells whether the drill's own check is the last one, and has passed.
+    pub(super) fn has_passed(&self, container: &Container) -> bool {
+        self.0.get(&container.id) == Some(&DockerResult::of(container))
     }
 
     /// Runs the checks of the running containers that have a [problem](Self::problem).

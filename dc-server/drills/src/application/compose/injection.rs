@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     sync::atomic::Ordering,
     time::Duration,
 };
@@ -38,6 +39,8 @@ pub(super) struct ActiveFault {
     pub(super) leaders: BTreeMap<Datacenter, String>,
     pub(super) action: Action,
     pub(super) packets: PacketCounts,
+    /// The addresses of the containers that no longer respond. Docker forgets the address of a stopped container.
+    addresses: Vec<IpAddr>,
     entries: Vec<JournalEntry>,
 }
 
@@ -65,12 +68,22 @@ impl ComposeTarget {
         // The packets so far belong to earlier faults.
         self.count_packets().await;
         let packets = PacketCounts::default();
+        let addresses =
+            action.silences().flat_map(|index| self.members[index].container.addresses()).collect();
         self.active.insert(
             number,
-            ActiveFault { fault: fault.clone(), leaders, action: action.clone(), packets, entries },
+            ActiveFault {
+                fault: fault.clone(),
+                leaders,
+                action: action.clone(),
+                packets,
+                addresses,
+                entries,
+            },
         );
         written.map_err(|error| error.to_string())?;
         self.mark_silenced();
+        self.publish_down_addresses();
 
         match &action {
             Action::Kill(all) => self.silence("kill", all).await?,
@@ -224,6 +237,8 @@ impl ComposeTarget {
         fault: &ActiveFault,
         report: &dyn Fn(&str),
     ) -> Result<Duration, String> {
+        // A container that starts may get any of these addresses.
+        self.publish_down_addresses();
         let undone = join_all(fault.entries.iter().map(|entry| self.undo(entry, report))).await;
         let overhead =
             undone.into_iter().try_fold(Duration::ZERO, |max, time| time.map(|it| max.max(it)))?;
@@ -300,6 +315,11 @@ impl ComposeTarget {
         for (index, member) in self.members.iter().enumerate() {
             member.origin.is_down.store(silenced.contains(&index), Ordering::Relaxed);
         }
+    }
+
+    fn publish_down_addresses(&self) {
+        let addresses = self.active.values().flat_map(|fault| &fault.addresses);
+        self.layout.down_addresses.replace(addresses.copied().collect());
     }
 
     pub(super) fn impairments(&self) -> Vec<&Impairment> {

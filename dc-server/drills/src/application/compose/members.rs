@@ -26,6 +26,8 @@ use crate::{
 
 const HTTP_PORT: u16 = 8500;
 
+const IMAGE_CHECK: [&str; 2] = ["/causeway", "health-check"];
+
 /// A container of a project. Members are never removed, so their indexes stay valid.
 #[derive(Debug)]
 pub(super) struct Member {
@@ -116,6 +118,15 @@ impl Member {
     /// Tells whether it has to be as before when the faults are over.
     pub(super) fn must_recover(&self) -> bool {
         self.place.is_some() && self.should_run
+    }
+
+    /// Tells whether it is a job that has done its work. Agents, gateways and what has passed a health check are servers.
+    pub(super) fn has_finished(&self) -> bool {
+        // The check of Causeway's image passes in every container that runs no agent.
+        let check = self.container.health_check();
+        let has_own_check = check.is_some_and(|(command, _)| !command.starts_with(&IMAGE_CHECK));
+        let is_server = self.process.is_some() || (self.was_healthy && has_own_check);
+        self.container.has_finished() && !is_server
     }
 
     pub(super) fn has_agent_process(&self) -> bool {

@@ -16,9 +16,9 @@ pub(super) fn shared_resources(members: &[Member]) -> Vec<String> {
     shared_aliases(members).into_iter().chain(shared_storage(members)).collect()
 }
 
-/// Returns the labels that are probably misspelled, in sentences.
+/// Returns the labels that are probably misspelled or have no effect, in sentences.
 pub(super) fn doubtful_labels(members: &[Member]) -> Vec<String> {
-    [unknown_labels(members), doubtful_datacenters(members)].concat()
+    [unknown_labels(members), similar_datacenters(members), stopped_datacenters(members)].concat()
 }
 
 /// Returns the containers that faults can hit, with their datacenters.
@@ -29,14 +29,14 @@ fn placed(members: &[Member]) -> impl Iterator<Item = (&Container, &Datacenter)>
 
 /// Warns of names that Docker's DNS resolves to containers in several datacenters.
 fn shared_aliases(members: &[Member]) -> Option<String> {
-    let mut places: BTreeMap<(&str, &str), BTreeSet<&Datacenter>> = BTreeMap::new();
+    let mut places: BTreeMap<(&str, String), BTreeSet<&Datacenter>> = BTreeMap::new();
     for (container, dc) in placed(members) {
-        for alias in container.aliases() {
-            places.entry(alias).or_default().insert(dc);
+        for (network, alias) in container.aliases() {
+            places.entry((network, alias.to_lowercase())).or_default().insert(dc);
         }
     }
     let shared = places.iter().filter(|(_, datacenters)| datacenters.len() > 1);
-    let shared = Vec::from_iter(BTreeSet::from_iter(shared.map(|((_, alias), _)| *alias)));
+    let shared = Vec::from_iter(BTreeSet::from_iter(shared.map(|((_, alias), _)| alias.as_str())));
     (!shared.is_empty()).then(|| {
         format!(
             "Note that containers in several datacenters have the same name in one network: {}. For callers that use such a \
@@ -83,7 +83,8 @@ fn unknown_labels(members: &[Member]) -> Vec<String> {
         if member.has_run && member.container.label(DATACENTER_LABEL).is_none() {
             let is_meant = |label: &&str| {
                 let label = label.to_lowercase();
-                label.starts_with("causeway") || resembles(&label, DATACENTER_LABEL)
+                let lacks_prefix = label == "datacenter" && member.place.is_none();
+                lacks_prefix || label.starts_with("causeway") || resembles(&label, DATACENTER_LABEL)
             };
             for label in member.container.label_names().filter(is_meant) {
                 owners.entry(label).or_default().push(index);
@@ -99,23 +100,38 @@ fn unknown_labels(members: &[Member]) -> Vec<String> {
     warnings.collect()
 }
 
-/// Warns of a datacenter with a single container and no agent. That is ordinary if the project has only two datacenters, or
-/// if all are that small.
-fn doubtful_datacenters(members: &[Member]) -> Vec<String> {
-    let inventory = members::inventory(members);
-    let (doubtful, others): (Vec<_>, Vec<_>) = inventory.iter().partition(|(_, names)| {
-        names.instances.len() == 1 && names.servers.is_empty() && names.clients.is_empty()
-    });
-    if inventory.len() < 3 || others.is_empty() {
-        return Vec::new();
-    }
-    let warnings = doubtful.into_iter().map(|(dc, names)| {
-        format!(
-            "Warning: {} is the only container in {dc}. If that name is misspelled, correct its label {DATACENTER_LABEL}.",
-            names.instances[0]
-        )
+/// Warns of two datacenters whose names differ by a typing error, as `dc1` and `dc-1` do.
+fn similar_datacenters(members: &[Member]) -> Vec<String> {
+    // Names such as dc1 and dc12, or eu-a and eu-b, are meant to differ only at their ends.
+    let stem = |name: &str| name.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned();
+    let are_numbered = |one: &str, other: &str| {
+        stem(one) == stem(other) || one.get(..one.len() - 1) == other.get(..other.len() - 1)
+    };
+    let names = Vec::from_iter(BTreeSet::from_iter(placed(members).map(|(_, dc)| dc.as_str())));
+    let pairs = names
+        .iter()
+        .enumerate()
+        .flat_map(|(index, one)| names[index + 1..].iter().map(move |other| (*one, *other)));
+    let similar = pairs.filter(|(one, other)| resembles(one, other) && !are_numbered(one, other));
+    let warnings = similar.map(|(one, other)| {
+        format!("Warning: {one} and {other} are two datacenters. If that is a typing error, correct the label {DATACENTER_LABEL}.")
     });
     warnings.collect()
+}
+
+/// Warns of datacenters that only stopped containers name.
+fn stopped_datacenters(members: &[Member]) -> Vec<String> {
+    let mut stopped =
+        BTreeSet::from_iter(members.iter().filter_map(|member| member.place.as_ref()));
+    for (_, running) in placed(members) {
+        stopped.remove(running);
+    }
+    stopped
+        .iter()
+        .map(|dc| {
+            format!("Warning: no container of {dc} is running, so the drill leaves {dc} out.")
+        })
+        .collect()
 }
 
 #[cfg(test)]
@@ -182,16 +198,14 @@ mod tests {
     }
 
     #[test]
-    fn a_further_datacenter_with_a_single_container_may_be_misspelled() {
+    fn datacenters_with_almost_the_same_name_may_be_misspelled() {
         let warnings = |names: &[&str]| {
             warnings_for(&Vec::from_iter(names.iter().map(|dc| (DATACENTER_LABEL, *dc))))
         };
-        let found = warnings(&["dc1", "dc1", "dc2", "dc2", "cd2"]);
-        assert!(
-            found.len() == 1 && found[0].contains("app4 is the only container in cd2"),
-            "{found:?}"
-        );
-        assert!(warnings(&["dc1", "dc1", "dc2"]).is_empty());
-        assert!(warnings(&["dc1", "dc2", "dc3"]).is_empty());
+        for typed in ["cd2", "dc-2", "dv2"] {
+            let found = warnings(&["dc1", "dc2", typed]);
+            assert!(found.len() == 1 && found[0].contains(typed), "{found:?}");
+        }
+        assert_eq!(warnings(&["dc1", "dc1", "dc2", "dc12", "eu-a", "eu-b"]), Vec::<String>::new());
     }
 }

@@ -91,3 +91,16 @@ fn faults_follow_the_target_unless_they_name_it_or_hit_all_datacenters() {
     assert!(follows("'{dc}'") && follows("'{others}'") && follows("'db1.{dc}'"));
     assert!(!follows("'dc2'") && !follows("['{dc}', '{others}']"));
 }
+
+#[test]
+fn a_probe_that_runs_only_in_the_lost_datacenter_is_named_beforehand() {
+    let is_named = |from: &str| {
+        let text = format!(
+            "{}[[probe]]\nname = 'shop'\nfrom = {from}\ntcp = 'a:1'",
+            built_in("lose-datacenter")
+        );
+        let drill = adapt(&SHOP, DrillSource::BuiltIn, &text).unwrap();
+        drill.actions.iter().any(|line| line.starts_with("not pass for dc2: shop runs only there"))
+    };
+    assert!(is_named("'dc2'") && !is_named("['dc1', 'dc2']"));
+}

@@ -67,9 +67,7 @@ fn unmoved(history: &DrillHistory) -> String {
     match Vec::from_iter(services).join(", ").as_str() {
         "" => "The drill saw no service to look up; with ACLs, its token needs service:read."
             .to_owned(),
-        names => format!(
-            "At the end of the fault, the lookups of {names} went where they had gone before it."
-        ),
+        names => format!("At the end of the fault, the lookups of {names} had not moved."),
     }
 }
 
@@ -183,6 +181,16 @@ pub(super) fn add_forecast(report: &mut DrillReport, history: &DrillHistory) {
     if compared == 0 {
         return;
     }
+
+    // The forecast does not count instances that cannot respond, so it was right about these lookups.
+    let (last_resorts, mistakes): (Vec<_>, Vec<_>) =
+        mistakes.into_iter().partition(|it| it.is_last_resort);
+    let stranded =
+        BTreeSet::from_iter(last_resorts.iter().map(|it| (&it.lookup.service, &it.found)));
+    report.answers.extend(stranded.into_iter().map(|(service, dc)| {
+        format!("Lookups of {service} had nowhere to fail over to, and kept returning the last known instances of {dc}.")
+    }));
+
     report.figures.insert("wrong_forecasts".to_owned(), mistakes.len() as f64);
     let right = compared - mistakes.len();
     let mut answer = format!("Causeway's forecast was right for {right} of {compared} lookups.");

@@ -29,13 +29,15 @@ pub(crate) struct ForecastMistake<'a> {
     /// Datacenters, in words.
     pub(crate) predicted: String,
     pub(crate) found: String,
+    /// Whether no instance was predicted, and the lookup returned those of the lost datacenter.
+    pub(crate) is_last_resort: bool,
 }
 
 /// Returns `None` if no fault lasted until its forecast was due.
 pub(super) fn evaluate(history: &DrillHistory) -> Option<LimitResult> {
     let ForecastCheck { compared, mistakes, missing } = check(history);
     let mistakes =
-        mistakes.into_iter().map(|ForecastMistake { fault, lookup, predicted, found }| {
+        mistakes.into_iter().map(|ForecastMistake { fault, lookup, predicted, found, .. }| {
             let ServiceLookup { via, service, method, .. } = lookup;
             format!(
                 "after {fault}, {service} over {method} via {} got {found} instead of {predicted}",
@@ -72,7 +74,14 @@ pub(crate) fn check(history: &DrillHistory) -> ForecastCheck<'_> {
             if !is_right(prediction, forecast.target.as_str(), &found) {
                 let predicted = list(&prediction.datacenters);
                 let found = list(&found);
-                check.mistakes.push(ForecastMistake { fault, lookup, predicted, found });
+                let is_last_resort = predicted == NOTHING && found == forecast.target.as_str();
+                check.mistakes.push(ForecastMistake {
+                    fault,
+                    lookup,
+                    predicted,
+                    found,
+                    is_last_resort,
+                });
             }
         }
     }

@@ -42,7 +42,7 @@ pub(super) fn section(report: &DrillReport) -> Markup {
 fn turns(report: &DrillReport) -> Markup {
     html! {
         p.note {
-            "The drill took each datacenter in turn. This page shows " b { (report.plan) } ". All results:"
+            "This page shows " b { (report.plan) } ". The results of the datacenters that were drilled:"
             @for DatacenterReport { name, report } in &report.datacenters {
                 " " a href=(files::datacenter_page(name)) { (name) " (" (report.verdict.label().to_lowercase()) ")" }
             }

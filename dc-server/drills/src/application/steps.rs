@@ -176,7 +176,7 @@ impl ApplicationDrill {
     /// Names the probes that depend on the datacenter which the faults stop.
     fn describe_lost_probes(&mut self, layout: &ApplicationLayout) {
         let loss = self.loss(&Vec::from_iter(self.script.faults()), layout);
-        let Some(loss) = loss.filter(|loss| !loss.is_cut) else { return };
+        let Some(loss) = loss.filter(|loss| !loss.is_cut && self.holds_faults()) else { return };
         let is_lost = |dc: &Datacenter| loss.datacenters.contains(dc);
 
         for PlacedProbe { probe, definition, origin, dc, .. } in &self.probes {

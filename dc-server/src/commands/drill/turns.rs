@@ -33,7 +33,8 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    /// Adapts a drill to each datacenter. Fails if it applies to none, with the reason for `default`, or if a probe cannot run in one of the turns.
+    /// Adapts a drill to each datacenter. Fails if it applies to none, with the reason for `default`, or if a probe cannot run
+    /// in one of the turns.
     pub(super) fn plan(
         datacenters: &[Datacenter],
         default: &Datacenter,
@@ -100,21 +101,13 @@ impl Turns {
             // This turn would be blamed for the damage of an earlier one.
             let damage = target.not_recovered().join(", ");
             if index > 0 && !damage.is_empty() {
-                turns[index] = without_result(
-                    context,
-                    drill,
-                    target,
-                    &format!("after an earlier turn, {damage}"),
-                )?;
+                let reason = format!("after an earlier turn, {damage}");
+                turns[index] = without_result(context, drill, target, &reason)?;
                 continue;
             }
 
-            context.progress.step(&format!(
-                "\n{} for {dc} ({} of {})",
-                script.name,
-                index + 1,
-                turns.len()
-            ));
+            let position = format!("{} of {}", index + 1, turns.len());
+            context.progress.step(&format!("\n{} for {dc} ({position})", script.name));
             match run_drill(context, drill, target, interrupt).await {
                 Ok(Some(report)) => {
                     context.progress.flush();

@@ -29,7 +29,7 @@ pub(crate) struct ForecastMistake<'a> {
     /// Datacenters, in words.
     pub(crate) predicted: String,
     pub(crate) found: String,
-    /// Whether no instance was predicted, and the lookup returned those of the lost datacenter.
+    /// Whether no instance was predicted, and the lookup returned the last known instances of the lost datacenter.
     pub(crate) is_last_resort: bool,
 }
 

@@ -51,6 +51,17 @@ pub struct ApplicationDrill {
     pub lacks_targets: bool,
 }
 
+/// How the steps of a drill file choose their datacenters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TargetChoice {
+    /// The faults are the same for each target.
+    Fixed,
+    /// The faults follow `{dc}` or `{others}`, and no step names a datacenter.
+    Variable,
+    /// The faults follow the target, but steps also name datacenters, so they may only fit one target.
+    Mixed,
+}
+
 /// What the user has asked for.
 #[derive(Debug, Clone, Copy)]
 pub struct DrillRequest<'a> {
@@ -78,8 +89,7 @@ impl ApplicationLayout {
         self.members.as_ref().map_or(KnownNames::Datacenters, KnownNames::Containers)
     }
 
-    /// Tells whether the faults of a drill file depend on its target, because they use `{dc}` or `{others}`.
-    pub fn faults_follow_target(&self, text: &str) -> bool {
+    pub fn target_choice(&self, text: &str) -> TargetChoice {
         let plan = &self.plan();
         let names =
             |side: &[NodeSelector]| BTreeSet::from_iter(side.iter().map(ToString::to_string));
@@ -92,7 +102,22 @@ impl ApplicationLayout {
             let script = DrillScript::parse("", text, context).ok()?;
             Some(Vec::from_iter(script.faults().map(sides)))
         });
-        BTreeSet::from_iter(variants).len() > 1
+        if BTreeSet::from_iter(variants).len() == 1 {
+            return TargetChoice::Fixed;
+        }
+
+        // Steps that name a datacenter are invalid in a plan whose datacenters have other names.
+        let renamed =
+            Vec::from_iter(["any-target", "any-other"].iter().filter_map(|it| it.parse().ok()));
+        let context = ScriptContext {
+            plan: &plan_of(&renamed),
+            dc: &renamed[0],
+            names: KnownNames::Datacenters,
+        };
+        match DrillScript::parse("", text, context) {
+            Ok(_) => TargetChoice::Variable,
+            Err(_) => TargetChoice::Mixed,
+        }
     }
 
     /// Returns a plan with the same datacenters, for the placeholders of drill files and for random drills.

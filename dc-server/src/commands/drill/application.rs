@@ -9,7 +9,7 @@ use drills::{
         compose::{ComposeConfig, ComposeTarget},
         probe::Probe,
         programs::{FaultPrograms, ProgramCommands},
-        steps::{ApplicationDrill, DrillRequest, StepsError},
+        steps::{ApplicationDrill, DrillRequest, StepsError, TargetChoice},
         target::FaultTarget,
     },
     drill::{
@@ -206,8 +206,11 @@ fn adapt_drills<'a>(
             let request = DrillRequest { name, text, source: *source, dc, probes, hold };
             ApplicationDrill::new(request, target)
         };
-        let takes_turns = !has_one_target && layout.faults_follow_target(text);
-        let targets = if takes_turns { &layout.datacenters } else { slice::from_ref(dc) };
+        let choice = if has_one_target { TargetChoice::Fixed } else { layout.target_choice(text) };
+        let targets = match choice {
+            TargetChoice::Variable => &layout.datacenters,
+            TargetChoice::Fixed | TargetChoice::Mixed => slice::from_ref(dc),
+        };
         let mut turns = match Turns::plan(targets, dc, adapt) {
             Ok(turns) => turns,
             Err(StepsError::DoesNotApply(_)) if is_one_of_many => {
@@ -230,6 +233,11 @@ fn adapt_drills<'a>(
         if turns.drills.is_empty() {
             left_out.push(name);
             continue;
+        }
+        if choice == TargetChoice::Mixed {
+            turns.drills[0].warnings.push(format!(
+                "Note that only {dc} is the target, because the steps also name datacenters. To drill another one, add -dc."
+            ));
         }
         announce(args, name, &turns, say);
         planned.push((name, turns));

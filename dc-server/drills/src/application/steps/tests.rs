@@ -83,13 +83,21 @@ fn both_sides_list_the_records_after_a_lossy_link() {
 }
 
 #[test]
-fn faults_follow_the_target_unless_they_name_it_or_hit_all_datacenters() {
-    let follows = |nodes: &str| {
+fn the_target_is_variable_unless_the_steps_name_datacenters_or_hit_all() {
+    let target = sample::target(&SHOP);
+    for (nodes, expected) in [
+        ("'{dc}'", TargetChoice::Variable),
+        ("'db1.{dc}'", TargetChoice::Variable),
+        ("'dc2'", TargetChoice::Fixed),
+        ("['{dc}', '{others}']", TargetChoice::Fixed),
+        ("['web2.dc2', '{others}']", TargetChoice::Mixed),
+    ] {
         let text = format!("about = ''\n[[step]]\nbreak = 'kill'\nnodes = {nodes}");
-        sample::target(&SHOP).layout().faults_follow_target(&text)
-    };
-    assert!(follows("'{dc}'") && follows("'{others}'") && follows("'db1.{dc}'"));
-    assert!(!follows("'dc2'") && !follows("['{dc}', '{others}']"));
+        assert_eq!(target.layout().target_choice(&text), expected, "{nodes}");
+    }
+    for (name, _) in DrillScript::all_embedded() {
+        assert_ne!(target.layout().target_choice(built_in(name)), TargetChoice::Mixed, "{name}");
+    }
 }
 
 #[test]

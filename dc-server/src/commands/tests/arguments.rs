@@ -122,7 +122,7 @@ fn words_are_completed_from_the_help_texts() {
         ("causeway kv get -recurse -b", "-base64"),
         ("causeway kv get ", ""),
         ("causeway kv unknown ", ""),
-        ("causeway topology ", "down render show up validate"),
+        ("causeway topology ", "down render show up validate wait"),
         ("causeway topology show ", ""),
         ("causeway topology show plan.toml -", "-format -svg"),
         ("causeway drill split-w", "split-wan"),

@@ -87,7 +87,7 @@ impl FaultPrograms {
 /// Returns the environment variables that describe a fault.
 fn variables(fault: &DrillFault) -> Vec<(&'static str, String)> {
     let list = |all: &[NodeSelector]| Vec::from_iter(all.iter().map(ToString::to_string)).join(" ");
-    let mut variables = vec![("CAUSEWAY_FAULT", fault.kind().name.to_owned())];
+    let mut variables = vec![("CAUSEWAY_FAULT", fault.kind().name.to_string())];
     match fault {
         DrillFault::Nodes { nodes, .. } => variables.push(("CAUSEWAY_TARGETS", list(nodes))),
         DrillFault::Link { from, to, both, quality, .. } => variables.extend([

@@ -259,6 +259,7 @@ impl<'a, T: FaultTarget> Runner<'a, T> {
         let started_at = self.start.elapsed();
         self.history.faults.push(InjectedFault {
             what: what.clone(),
+            drains_in_steps: part.kind().drains_in_steps(),
             started_at,
             ..InjectedFault::default()
         });

@@ -26,7 +26,7 @@ use crate::{
             NodeSelection, NodeSelector, ScriptContext,
         },
     },
-    processes::faults::{FaultScope, LookupEffect},
+    processes::faults::{FaultName, FaultScope, LookupEffect},
 };
 
 /// A drill that can run on an application.
@@ -272,7 +272,7 @@ impl ApplicationDrill {
     pub(super) fn loss(&self, faults: &[&DrillFault], layout: &ApplicationLayout) -> Option<Loss> {
         let mut loss: Option<Loss> = None;
         for fault in faults.iter().filter(|fault| !fault.is_partial()) {
-            let is_cut = matches!(fault.kind().name, "link" | "block-applications")
+            let is_cut = ConnectionEffect::of(fault) == ConnectionEffect::Separates
                 && !fault.is_within_datacenter();
             for selector in self.affected_side(fault) {
                 let loss = loss.get_or_insert_default();
@@ -420,6 +420,42 @@ enum SkipReason {
     Other(String),
 }
 
+/// What a fault does to connections, as far as a probe can be misled by it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ConnectionEffect {
+    /// The fault is in the network between two sides, which both keep running.
+    Separates,
+    /// The kernel still accepts connections, but the process does not answer.
+    Freezes,
+    Other,
+}
+
+impl ConnectionEffect {
+    fn of(fault: &DrillFault) -> Self {
+        match fault.kind().name {
+            FaultName::Link | FaultName::BlockApplications => Self::Separates,
+            FaultName::Freeze => Self::Freezes,
+            FaultName::Kill
+            | FaultName::End
+            | FaultName::Restart
+            | FaultName::Upgrade
+            | FaultName::FillDisk
+            | FaultName::StallDisk
+            | FaultName::ExhaustDescriptors
+            | FaultName::Erase
+            | FaultName::ChangeAddresses
+            | FaultName::ExpireCertificates
+            | FaultName::RotateCa
+            | FaultName::DrainLookups
+            | FaultName::PractiseLoss
+            | FaultName::FailRequests
+            | FaultName::LimitCapacity
+            | FaultName::BreakCaller
+            | FaultName::Drain => Self::Other,
+        }
+    }
+}
+
 fn parse(request: DrillRequest<'_>, context: ScriptContext<'_>) -> Result<DrillScript, StepsError> {
     let reason = match DrillScript::parse(request.name, request.text, context) {
         parsed if request.source != DrillSource::BuiltIn => return Ok(parsed?),
@@ -460,18 +496,20 @@ fn blind_spot(
 ) -> Option<String> {
     let PlacedProbe { probe, origin, .. } = placed;
     let members = layout.members.as_ref()?;
-    let has = |names: &[&str]| script.faults().any(|fault| names.contains(&fault.kind().name));
+    let has = |effect: ConnectionEffect| {
+        script.faults().any(|fault| ConnectionEffect::of(fault) == effect)
+    };
     let is_tcp = matches!(probe.check.action, ProbeAction::Network(NetworkRequest::Tcp(_)));
     let is_placed = |name: &String| members.values().any(|all| all.names().any(|it| it == *name));
     let reason = match origin {
         Origin::Host if is_tcp => {
             "only opens a connection, which Docker may accept for a container that does not answer. Send a request instead"
         }
-        _ if is_tcp && has(&["freeze"]) => {
+        _ if is_tcp && has(ConnectionEffect::Freezes) => {
             "only opens a connection, which the kernel also accepts for a frozen container. Send a request instead"
         }
         Origin::Container(container) if is_placed(&container.name) => return None,
-        _ if has(&["link", "block-applications"]) => {
+        _ if has(ConnectionEffect::Separates) => {
             "runs outside the datacenters, so the fault does not affect its own connections: it still reaches both sides. \
             For the view from within a datacenter, set from"
         }

@@ -88,6 +88,8 @@ impl DrillHistory {
 pub struct InjectedFault {
     /// Such as `kill dc2`.
     pub what: String,
+    /// Whether the fault moves lookups away gradually, so that the size of each step has a limit.
+    pub drains_in_steps: bool,
     pub started_at: Duration,
     /// When the injection was complete.
     pub injected_at: Duration,

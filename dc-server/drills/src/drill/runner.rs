@@ -245,7 +245,7 @@ impl DrillRunner<'_> {
                 let down = self.unresponsive_nodes();
                 let affected = blast_radius::of_node_fault(kind, &labels, &down, &inventory);
                 self.ask_forecast(self.forecast_target(kind, &labels, &affected)).await;
-                self.record_fault(what, affected);
+                self.record_fault(kind, what, affected);
                 (kind.inject)(self.federation, &self.http, &labels).await?;
                 (labels, None)
             }
@@ -263,7 +263,7 @@ impl DrillRunner<'_> {
                 let affected = blast_radius::of_link_fault(&from, &to, *quality, &inventory);
                 let target = self.forecast_target(kind, &from, &affected);
                 self.ask_forecast(target.filter(|_| quality.cut && flapping.is_none())).await;
-                self.record_fault(what, affected);
+                self.record_fault(kind, what, affected);
                 let links = LinkFault { from, to, both: *both, quality: *quality };
                 self.apply_link_fault(kind, &links, *flapping).await?;
                 (BTreeSet::new(), Some(links))
@@ -298,7 +298,8 @@ impl DrillRunner<'_> {
             let down = self.unresponsive_nodes();
             let affected = blast_radius::of_node_fault(kind, &one, &down, &inventory);
             let what = one.iter().map(|label| format!("{kind} {label}")).collect();
-            self.record_fault(what, blast_radius::until_elected(affected, self.start.elapsed()));
+            let affected = blast_radius::until_elected(affected, self.start.elapsed());
+            self.record_fault(kind, what, affected);
             (kind.inject)(self.federation, &self.http, &one).await?;
             let index = self.faults.len() - 1;
             let done = self.start.elapsed();
@@ -370,12 +371,13 @@ impl DrillRunner<'_> {
     }
 
     /// Records a fault before it is injected, because the injection may take a while.
-    fn record_fault(&mut self, what: String, affected: AffectedTargets) {
+    fn record_fault(&mut self, kind: &FaultKind, what: String, affected: AffectedTargets) {
         let from = self.start.elapsed();
         let first = self.faults.first().map_or(from, |fault| fault.started_at);
         self.progress.step(&timed_line(Some(first), from, &what));
         self.faults.push(InjectedFault {
             what,
+            drains_in_steps: kind.drains_in_steps(),
             started_at: from,
             injected_at: from,
             affected,

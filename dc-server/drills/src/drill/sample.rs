@@ -127,6 +127,7 @@ pub(crate) fn history() -> DrillHistory {
         locks: vec![lock("a", 7, 0..5)],
         faults: vec![InjectedFault {
             what: "kill dc2".to_owned(),
+            drains_in_steps: false,
             started_at: ms(9_990),
             injected_at: ms(10_000),
             cleared_at: Some(ms(20_000)),

@@ -440,7 +440,8 @@ impl fmt::Display for DrillStep {
                 write!(f, "expect that {}", expectation.state.describe().0)
             }
             Self::Observe(limits) => write!(f, "observe the callers in {}", limits.callers),
-            Self::Recover(kind) => write!(f, "recover {}", kind.map_or("all", |kind| kind.name)),
+            Self::Recover(Some(kind)) => write!(f, "recover {kind}"),
+            Self::Recover(None) => f.write_str("recover all"),
             Self::Promote { dc, .. } => write!(f, "promote {dc}"),
         }
     }

@@ -21,8 +21,7 @@ use crate::{
 #[debug("{name}")]
 #[display("{name}")]
 pub struct FaultKind {
-    /// Its name in drill files.
-    pub name: &'static str,
+    pub name: FaultName,
     pub scope: FaultScope,
     pub effect: FaultEffect,
     pub lookups: LookupEffect,
@@ -34,6 +33,33 @@ pub struct FaultKind {
     pub inject: FaultAction,
     /// `None`: the fault is over when it was injected.
     pub clear: Option<FaultAction>,
+}
+
+/// Identifies a kind of fault, and is displayed as its name in drill files. Match it without a wildcard, so that the
+/// compiler finds the code that must handle a new fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "kebab-case")]
+pub enum FaultName {
+    Kill,
+    End,
+    Freeze,
+    Restart,
+    Upgrade,
+    Link,
+    FillDisk,
+    StallDisk,
+    ExhaustDescriptors,
+    Erase,
+    ChangeAddresses,
+    ExpireCertificates,
+    RotateCa,
+    DrainLookups,
+    PractiseLoss,
+    BlockApplications,
+    FailRequests,
+    LimitCapacity,
+    BreakCaller,
+    Drain,
 }
 
 /// Changes the nodes with these labels.
@@ -82,9 +108,9 @@ pub enum LookupEffect {
     Brief,
 }
 
-/// What most kinds have in common.
+/// What most kinds have in common. Each kind replaces the name.
 const NODE_FAULT: FaultKind = FaultKind {
-    name: "",
+    name: FaultName::Kill,
     scope: FaultScope::Nodes,
     effect: FaultEffect::Unresponsive,
     lookups: LookupEffect::Loss,
@@ -129,34 +155,34 @@ const START_STOPPED: Option<FaultAction> =
 const FAULT_KINDS: &[FaultKind] = &[
     // Kill processes (SIGKILL).
     FaultKind {
-        name: "kill",
+        name: FaultName::Kill,
         inject: |federation, _, labels| Box::pin(federation.kill(labels)),
         clear: START_STOPPED,
         ..NODE_FAULT
     },
     // Stop processes (SIGTERM).
     FaultKind {
-        name: "end",
+        name: FaultName::End,
         inject: |federation, _, labels| Box::pin(federation.terminate(labels)),
         clear: START_STOPPED,
         ..NODE_FAULT
     },
     // Suspend processes (SIGSTOP).
     FaultKind {
-        name: "freeze",
+        name: FaultName::Freeze,
         inject: each!(ChildProcess::freeze),
         clear: Some(each!(ChildProcess::resume)),
         ..NODE_FAULT
     },
     FaultKind {
-        name: "restart",
+        name: FaultName::Restart,
         scope: FaultScope::EachNode,
         inject: |federation, http, labels| Box::pin(federation.restart(http, labels)),
         ..NODE_FAULT
     },
     // Restart processes of an earlier version with the current one.
     FaultKind {
-        name: "upgrade",
+        name: FaultName::Upgrade,
         scope: FaultScope::EachOutdatedNode,
         needs_processes: true,
         check: |config| match config.earlier {
@@ -168,14 +194,14 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Degrade or cut links between nodes.
     FaultKind {
-        name: "link",
+        name: FaultName::Link,
         scope: FaultScope::Links,
         clear: Some(|federation, _, _| Box::pin(federation.reset_links())),
         ..NODE_FAULT
     },
     // Let all disk writes fail, including logs.
     FaultKind {
-        name: "fill-disk",
+        name: FaultName::FillDisk,
         lookups: LookupEffect::Brief,
         effect: FaultEffect::Failures,
         inject: each!(ChildProcess::fill_disk),
@@ -184,7 +210,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Block the writes of servers to the Raft log.
     FaultKind {
-        name: "stall-disk",
+        name: FaultName::StallDisk,
         lookups: LookupEffect::Brief,
         effect: FaultEffect::Failures,
         check: |_| disk_stall::check_strace().map_err(|error| error.to_string()),
@@ -197,7 +223,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Prevent nodes from opening files and connections.
     FaultKind {
-        name: "exhaust-descriptors",
+        name: FaultName::ExhaustDescriptors,
         lookups: LookupEffect::Brief,
         effect: FaultEffect::Failures,
         inject: each!(ChildProcess::exhaust_descriptors),
@@ -206,7 +232,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Kill nodes and delete their data. They start empty.
     FaultKind {
-        name: "erase",
+        name: FaultName::Erase,
         effect: FaultEffect::Erased,
         needs_processes: true,
         inject: |federation, _, labels| Box::pin(federation.erase(labels)),
@@ -215,7 +241,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Restart nodes at once, each with a new address.
     FaultKind {
-        name: "change-addresses",
+        name: FaultName::ChangeAddresses,
         lookups: LookupEffect::Brief,
         needs_processes: true,
         check: |config| match config.relayed {
@@ -228,7 +254,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Replace certificates by ones that expire soon.
     FaultKind {
-        name: "expire-certificates",
+        name: FaultName::ExpireCertificates,
         lookups: LookupEffect::Brief,
         effect: FaultEffect::Failures,
         inject: |federation, _, labels| Box::pin(federation.expire_certificates(labels)),
@@ -237,7 +263,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Replace the certificate authority of the nodes, then that of the service mesh.
     FaultKind {
-        name: "rotate-ca",
+        name: FaultName::RotateCa,
         scope: FaultScope::Federation,
         effect: FaultEffect::None,
         inject: |federation, http, _| {
@@ -250,7 +276,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Let other datacenters answer the lookups, in steps.
     FaultKind {
-        name: "drain-lookups",
+        name: FaultName::DrainLookups,
         lookups: LookupEffect::Drain,
         effect: FaultEffect::None,
         inject: |federation, http, labels| {
@@ -261,7 +287,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Let other datacenters answer all lookups at once, for some seconds.
     FaultKind {
-        name: "practise-loss",
+        name: FaultName::PractiseLoss,
         lookups: LookupEffect::Drain,
         effect: FaultEffect::None,
         inject: |federation, http, labels| {
@@ -271,7 +297,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Refuse the applications' connections from other datacenters.
     FaultKind {
-        name: "block-applications",
+        name: FaultName::BlockApplications,
         inject: |federation, _, labels| Box::pin(federation.block_applications(labels)),
         clear: Some(|federation, _, labels| {
             Box::pin(ready(federation.unblock_applications(labels)))
@@ -280,7 +306,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Let instances answer 30 % of the requests with an error.
     FaultKind {
-        name: "fail-requests",
+        name: FaultName::FailRequests,
         effect: FaultEffect::Failures,
         inject: responses!(FaultChange::ErrorPercent(30)),
         clear: Some(responses!(FaultChange::ErrorPercent(0))),
@@ -288,7 +314,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Let instances fail half of the requests while they have more than 140 % of their present load.
     FaultKind {
-        name: "limit-capacity",
+        name: FaultName::LimitCapacity,
         effect: FaultEffect::Failures,
         inject: responses!(FaultChange::CapacityPercent(Some(140))),
         clear: Some(responses!(FaultChange::CapacityPercent(None))),
@@ -296,7 +322,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Let all requests of one caller fail.
     FaultKind {
-        name: "break-caller",
+        name: FaultName::BreakCaller,
         inject: |federation, http, labels| Box::pin(federation.break_callers(http, labels)),
         clear: Some(|federation, http, _| {
             Box::pin(async move { federation.break_callers(http, &BTreeSet::new()).await })
@@ -305,7 +331,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     },
     // Turn on maintenance mode.
     FaultKind {
-        name: "drain",
+        name: FaultName::Drain,
         lookups: LookupEffect::Maintenance,
         effect: FaultEffect::None,
         inject: |federation, http, labels| Box::pin(federation.set_maintenance(http, labels, true)),
@@ -319,10 +345,34 @@ const FAULT_KINDS: &[FaultKind] = &[
 impl FaultKind {
     /// Returns the kind with a name, or the names of all kinds.
     pub fn named(name: &str) -> Result<&'static Self, String> {
-        FAULT_KINDS
-            .iter()
-            .find(|kind| kind.name == name)
-            .ok_or_else(|| FAULT_KINDS.iter().map(|kind| kind.name).collect::<Vec<_>>().join(", "))
+        let all_names = || Vec::from_iter(FAULT_KINDS.iter().map(ToString::to_string)).join(", ");
+        FAULT_KINDS.iter().find(|kind| kind.name.to_string() == name).ok_or_else(all_names)
+    }
+
+    /// Tells whether the fault moves the lookups of a datacenter away gradually.
+    pub fn drains_in_steps(&self) -> bool {
+        match self.name {
+            FaultName::DrainLookups => true,
+            FaultName::Kill
+            | FaultName::End
+            | FaultName::Freeze
+            | FaultName::Restart
+            | FaultName::Upgrade
+            | FaultName::Link
+            | FaultName::FillDisk
+            | FaultName::StallDisk
+            | FaultName::ExhaustDescriptors
+            | FaultName::Erase
+            | FaultName::ChangeAddresses
+            | FaultName::ExpireCertificates
+            | FaultName::RotateCa
+            | FaultName::PractiseLoss
+            | FaultName::BlockApplications
+            | FaultName::FailRequests
+            | FaultName::LimitCapacity
+            | FaultName::BreakCaller
+            | FaultName::Drain => false,
+        }
     }
 }
 
@@ -334,3 +384,19 @@ impl PartialEq for FaultKind {
 }
 
 impl Eq for FaultKind {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_has_its_own_name_in_drill_files() {
+        let names = FaultKind::named("unknown").unwrap_err();
+        assert_eq!(
+            names,
+            "kill, end, freeze, restart, upgrade, link, fill-disk, stall-disk, exhaust-descriptors, \
+             erase, change-addresses, expire-certificates, rotate-ca, drain-lookups, practise-loss, \
+             block-applications, fail-requests, limit-capacity, break-caller, drain"
+        );
+    }
+}

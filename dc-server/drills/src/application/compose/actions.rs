@@ -8,6 +8,7 @@ use super::members::{self, Member};
 use crate::{
     application::{companion::shaper::ImpairedRoute, target::Obstacle},
     drill::script::{DrillFault, NodeSelector},
+    processes::faults::FaultName,
 };
 
 /// Containers are indexes of members.
@@ -61,11 +62,14 @@ impl Action {
                 does_not_apply("it needs agents in that datacenter and in another one")
             }
         };
+
         match fault.kind().name {
-            "kill" => Ok(Self::Kill(members::with_dependents(members, &select(nodes)?))),
-            "end" | "restart" => Ok(Self::Stop(members::with_dependents(members, &select(nodes)?))),
-            "freeze" => Ok(Self::Pause(select(nodes)?)),
-            "block-applications" => {
+            FaultName::Kill => Ok(Self::Kill(members::with_dependents(members, &select(nodes)?))),
+            FaultName::End | FaultName::Restart => {
+                Ok(Self::Stop(members::with_dependents(members, &select(nodes)?)))
+            }
+            FaultName::Freeze => Ok(Self::Pause(select(nodes)?)),
+            FaultName::BlockApplications => {
                 let is_remote = |dc: &Datacenter| nodes.iter().all(|selector| selector.dc != *dc);
                 let remote = (0..members.len()).filter(|it| {
                     members[*it].has_run && members[*it].place.as_ref().is_some_and(is_remote)
@@ -74,7 +78,7 @@ impl Action {
                     Impairment::new(members, &select(nodes)?, &remote.collect(), LinkQuality::CUT)?;
                 Ok(Self::Impair(Impairment { spares_causeway: true, ..cut }))
             }
-            "drain" => {
+            FaultName::Drain => {
                 let mut agents = select(nodes)?;
                 agents.retain(|index| members[*index].agent.is_some());
                 if agents.is_empty() {
@@ -83,9 +87,21 @@ impl Action {
                     Ok(Self::Maintenance(agents))
                 }
             }
-            "drain-lookups" => drain("over=20s"),
-            "practise-loss" => drain("practice&expires=10s"),
-            _ => does_not_apply("it only exists in a test federation"),
+            FaultName::DrainLookups => drain("over=20s"),
+            FaultName::PractiseLoss => drain("practice&expires=10s"),
+            // `Link` only occurs in a `DrillFault::Link`, which is translated above.
+            FaultName::Upgrade
+            | FaultName::Link
+            | FaultName::FillDisk
+            | FaultName::StallDisk
+            | FaultName::ExhaustDescriptors
+            | FaultName::Erase
+            | FaultName::ChangeAddresses
+            | FaultName::ExpireCertificates
+            | FaultName::RotateCa
+            | FaultName::FailRequests
+            | FaultName::LimitCapacity
+            | FaultName::BreakCaller => does_not_apply("it only exists in a test federation"),
         }
     }
 

@@ -30,9 +30,8 @@ const DETECTION: Duration = Duration::from_secs(15);
 const OUTDATED: Duration = Duration::from_secs(5);
 
 pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
-    let has = |name: &str| history.faults.iter().any(|fault| fault.what.starts_with(name));
     let mut results = Vec::new();
-    if has("drain-lookups") {
+    if history.faults.iter().any(|fault| fault.drains_in_steps) {
         results.push(steps(history));
     }
     results.extend(early_returns(history));

@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests panic on errors")]
 
+mod failover;
 mod links;
 mod repository;
 

@@ -137,6 +137,7 @@ impl Dispatcher {
         let shared = Arc::new(context);
         let traffic = Arc::new(TrafficTable::default());
         let context = || shared.clone();
+
         let replication = features.acl_replication;
         let warnings = WarningSources {
             data_dir: data_dir.clone(),
@@ -144,6 +145,7 @@ impl Dispatcher {
             autopilot: autopilot.clone(),
         };
         let key_sets = KeySets::new(features.proxies);
+
         Arc::new(Self {
             context: context(),
             failover: FailoverHandlers::new(&shared, &failover, traffic.clone()),
@@ -229,15 +231,18 @@ impl Dispatcher {
         let mut leader_timeout = self.leader_timeout();
         let mut attempts = Attempts::new(request.operation.is_read_only());
         let start = request.blocking.map(|_| Instant::now());
+
         loop {
             let began = start.map_or(Duration::ZERO, |start| start.elapsed());
             let request = &*request.retried_after(began);
+
             leadership.mark_unchanged();
             let leader = self.context.raft.leader();
             let context = self.route_context(request, &leader);
             let route = self.decide(request, origin, context);
             debug!(?route, ?origin, "routing request");
             self.metrics.count(&route);
+
             // Boxed, unless this server answers: the futures of all requests would have room for these.
             let outcome = match route {
                 Route::Datacenter(dc) if context.mirror == MirrorUse::Fallback => {
@@ -264,10 +269,12 @@ impl Dispatcher {
                 Route::WaitForLeader => Err(RetryReason::LeaderChanged),
                 Route::NotPrimary => Err(self.not_primary(origin)),
             };
+
             match outcome {
                 Ok(answer) => return Ok(answer),
                 Err(reason) => attempts.record(reason)?,
             }
+
             if start.is_some_and(|start| start.elapsed() >= began + RETRIES_RENEWED_AFTER) {
                 leader_timeout = self.leader_timeout();
             }
@@ -281,6 +288,7 @@ impl Dispatcher {
                 }
                 Origin::Agent | Origin::Federation => {}
             }
+
             // The leader may have been missing before this was detected.
             leader_timeout = leader_timeout.min(self.leader_timeout());
             let waited = wait_for_change(&mut leadership, leader_timeout.min(RETRY_INTERVAL)).await;

@@ -277,6 +277,7 @@ impl QueryEngine {
             Operation::Read(read) => reads::body(state, &self.home, read, authorizer, &visibility)?,
             _ => return Err(RpcError::Bad("not a read of stored records".to_owned())),
         };
+
         let ResponseHead { index, outcome } = head(state, operation, authorizer);
         let body = body.unwrap_or_default();
         let version = StateVersion { lineage: state.lineage(), index };
@@ -287,12 +288,14 @@ impl QueryEngine {
             }
             None => index,
         };
+
         let lock_fence = match operation {
             Operation::Read(RecordRead::KvGet { key, .. }) => {
                 kv.get(key).and_then(|entry| entry.fence())
             }
             _ => None,
         };
+
         let filtered = visibility.is_filtered();
         let meta = AnswerMeta { index, filtered, lock_fence, ..AnswerMeta::default() };
         Ok(Answer { outcome, meta, body })
@@ -307,6 +310,7 @@ impl QueryEngine {
     ) -> Result<Answer, RpcError> {
         let (index, version) = version_of(state, lookup);
         let visibility = Visibility::new(authorizer, &CATALOG);
+
         let encode = || {
             let source = self.source();
             let body = lookup::body(state, source, lookup, InstanceSample::ALL, &visibility)?;
@@ -320,6 +324,7 @@ impl QueryEngine {
             };
             Ok::<_, RpcError>(CachedAnswer { index, body, has_hidden: visibility.has_hidden() })
         };
+
         let found = self.cache.get_or_encode(
             lookup,
             (visibility.view(), InstancePortion::ALL),
@@ -418,6 +423,7 @@ impl QueryEngine {
     ) -> Answer {
         let outcome =
             if result.failures.is_empty() { AnswerOutcome::Found } else { AnswerOutcome::Conflict };
+
         let visibility = Visibility::new(authorizer, &TXN_RESOURCES);
         let visible = if visibility.shows_all() {
             Cow::Borrowed(result)
@@ -432,6 +438,7 @@ impl QueryEngine {
                 failures: result.failures.clone(),
             })
         };
+
         let body = json::transaction(&self.home, &visible, freshness);
         let meta = AnswerMeta { filtered: visibility.is_filtered(), ..AnswerMeta::default() };
         Answer { outcome, meta, body }

@@ -87,6 +87,7 @@ impl Dispatcher {
         let gather = |wanted| run(federation.read(request, token, wanted));
         let change_primary = |change| run(federation.change_primary(request, change));
         let change_acl = |change| run(acl.write(request, change));
+
         Ok(match &request.operation {
             Op::StatusLeader => Ready(status::leader(raft)),
             Op::StatusPeers => Ready(status::peers(raft)),

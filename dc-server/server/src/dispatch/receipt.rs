@@ -33,12 +33,14 @@ impl Dispatcher {
     pub(super) fn receipt(self: &Arc<Self>, request: RpcRequest) -> Option<Receipt> {
         let RpcRequest { max_stale: None, blocking: None, .. } = request else { return None };
         let Context { home, raft, .. } = &*self.context;
+
         // Before all checks, so that a later change voids them.
         let state = raft.view().load();
         let mirrored = match &request.dc {
             Some(dc) => Some((dc.clone(), Arc::downgrade(&self.mirrors().get(dc)?.view().load()))),
             None => None,
         };
+
         let authorizer =
             self.context.authorize(&request, request.dc.as_ref().unwrap_or(home)).ok()?;
         let is_plain = match &request.operation {
@@ -54,6 +56,7 @@ impl Dispatcher {
             }
             _ => false,
         };
+
         let receipt =
             Receipt { dispatch: self.clone(), request, version: version(&state), mirrored };
         (is_plain && receipt.check().is_some()).then_some(receipt)

@@ -252,20 +252,23 @@ fn check_registration(
         let renamed = catalog.host_by_id(&node.id).filter(|_| !node.id.is_empty());
         renamed.map_or(Ok(()), |host| require_node(authorizer, &host.node().value.name))?;
     }
+
     if let Some(service) = service {
         authorizer.require_registration(service, settings)?;
         let replaced = host.and_then(|host| host.instance(&service.id));
         replaced
             .map_or(Ok(()), |it| authorizer.require_registration(&it.service().value, settings))?;
     }
+
     checks.iter().try_for_each(|check| {
         let replaced = host.and_then(|host| host.check(&check.id));
-        let is_update = replaced.is_some_and(|it| it.value.service_id == check.service_id);
+        let is_update = replaced.is_some_and(|stored| stored.value.service_id == check.service_id);
         if is_update && require_node(authorizer, &node.name).is_ok() {
             return Ok(());
         }
-        let belongs_here = |id: &Text| service.as_ref().is_some_and(|it| it.id == *id);
-        let owners = [Some(&check.service_id), replaced.map(|it| &it.value.service_id)];
+
+        let belongs_here = |id: &Text| service.as_ref().is_some_and(|service| service.id == *id);
+        let owners = [Some(&check.service_id), replaced.map(|stored| &stored.value.service_id)];
         let mut others = owners.into_iter().flatten().filter(|id| !belongs_here(id));
         others.try_for_each(|id| require_owner(authorizer, &node.name, host, id))
     })

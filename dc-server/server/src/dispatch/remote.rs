@@ -37,12 +37,14 @@ impl Dispatcher {
         let deadline =
             if request.blocking.is_some() { request.deadline } else { fallback_deadline };
         let limited = RpcRequest { deadline, ..request.clone() };
+
         // This deadline also ends a transfer that advances: the mirror answers sooner.
         let answered = timeout_at(deadline, self.context.forward(&limited, dc.clone())).await;
         let error = match answered.unwrap_or_else(|_| Err(deadline_error(request))) {
             Err(error) if may_use_mirror(&error) => error,
             answered => return answered,
         };
+
         debug!(%dc, %error, "no response from the datacenter, answering from its mirror");
         match self.mirror_use(request, &dc) {
             MirrorUse::Never => Err(error),
@@ -72,6 +74,7 @@ impl Dispatcher {
             let reason = "only stale reads are allowed from other datacenters";
             return Err(RpcError::Bad(reason.to_owned()));
         }
+
         if let Operation::Lookup(lookup) = &request.operation
             && request.dc.as_ref() == Some(caller)
             && caller != home
@@ -85,6 +88,7 @@ impl Dispatcher {
         {
             return Box::pin(self.fail_over_for(caller, &request, lookup)).await;
         }
+
         SpanContext::scope(sender_span(payload), self.call(request, Origin::Federation)).await
     }
 
@@ -102,6 +106,7 @@ impl Dispatcher {
             let reason = format!("the fallback datacenter has no recent mirror of {caller}");
             return Err(RpcError::Disconnected(reason));
         };
+
         let failover = &self.lookups;
         let age = || mirror.age().unwrap_or(Duration::MAX);
         let read = async |authorizer: &Arc<Authorizer>, blocking| {
@@ -110,6 +115,7 @@ impl Dispatcher {
                 LookupCaller { remote: Some(caller), agent: request.agent, access: &access };
             failover.answer(lookup, caller, blocking, age).await
         };
+
         let home = &self.context.home;
         let authorizer = self.context.authorize(request, &self.context.home)?;
         let waiting = read(&authorizer, self.context.timeouts.waits.apply(request));
@@ -118,6 +124,7 @@ impl Dispatcher {
             PermittedAnswer::Current(answer) => answer,
             PermittedAnswer::Outdated(current) => read(&current, None).await?,
         };
+
         Ok(Answer {
             meta: AnswerMeta { mirrored: true, ..mirror.mark_stale(answer.meta) },
             ..answer

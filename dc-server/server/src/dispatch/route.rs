@@ -97,6 +97,7 @@ pub fn decide(
             Origin::Follower | Origin::Federation | Origin::Detour => Route::NotPrimary,
         };
     }
+
     if let Some(dc) = &request.dc
         && dc != home
         && primary.is_none()
@@ -112,9 +113,11 @@ pub fn decide(
             _ => Route::Datacenter(dc.clone()),
         };
     }
+
     if answers_without_leader(request, context.last_contact) {
         return Route::Local;
     }
+
     match (context.leader, origin) {
         (LeaderStatus::ThisServer, _) => Route::AsLeader,
         (LeaderStatus::OtherServer, Origin::Agent | Origin::Federation | Origin::Detour) => {

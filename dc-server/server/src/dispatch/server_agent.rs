@@ -102,6 +102,7 @@ pub fn watch_leader(
     let start = ServerStatus { reachability: Reachability::Leaderless, since: Instant::now() };
     let (sender, status) = ordered_watch::channel(start);
     let mut leadership = raft.leadership();
+
     let follow = async move {
         loop {
             leadership.mark_unchanged();
@@ -112,6 +113,7 @@ pub fn watch_leader(
                 Reachability::Leaderless
             };
             sender.send_if_modified(|status| status.update(reach, Instant::now()));
+
             if matches!(
                 timeout(api::poll::delay(LEADER_CHECK_INTERVAL), leadership.changed()).await,
                 Ok(Err(_))
@@ -159,6 +161,7 @@ impl ServerControl for ServerAgent {
             if server.dispatch.context.voter_layout().is_empty() {
                 return Ok(());
             }
+
             let change = RaftChange::Leave { id: server.raft.id(), force };
             let request = server.dispatch.context.internal_request(Operation::RaftChange(change));
             let deadline = Instant::now() + REQUEST_TIMEOUT;
@@ -250,6 +253,7 @@ impl FederationHandler for FederationService {
         let dispatch = self.server.dispatch.clone();
         let replies = self.replies.clone();
         let origin = if envelope.returns_to_origin() { Origin::Detour } else { Origin::Federation };
+
         Box::pin(async move {
             match dispatch.answer_remote(&envelope.payload, envelope.deadline, origin).await {
                 // The relay tries the next server, and the original sender decides on a retry.
@@ -279,6 +283,7 @@ impl FederationHandler for FederationService {
             let RequestKind(kind) = request.kind;
             return refuse(REFUSED_KIND, format!("request kind {kind} is reserved for servers"));
         }
+
         let dispatch = self.server.dispatch.clone();
         let replies = self.replies.clone();
         Box::pin(async move {

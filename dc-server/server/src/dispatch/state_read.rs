@@ -53,11 +53,13 @@ impl Dispatcher {
                 raft.confirm_leadership(ReadConsistency::Lease).await
             }
         };
+
         confirm_leadership().await?;
         if matches!(&request.operation, Operation::Read(RecordRead::MeshRead(read)) if read.is_about_intentions())
         {
             self.context.require_intentions()?;
         }
+
         // Pinned, because it is passed on several times.
         let read = pin!(self.read_state(request, wanted, authorizer));
         let answer = match self.context.while_permitted(request, home, authorizer, read).await? {
@@ -67,10 +69,12 @@ impl Dispatcher {
                 Box::pin(self.read_state(&request, wanted, &current)).await?
             }
         };
+
         if request.blocking.is_some() {
             // The query may have waited for minutes.
             confirm_leadership().await?;
         }
+
         self.lookups.record_last_answer(request, &answer);
         let known_leader = Some(role == AnswerRole::Leader || raft.leader().is_some());
         let meta = AnswerMeta { known_leader, consistency: request.consistency, ..answer.meta };
@@ -89,6 +93,7 @@ impl Dispatcher {
         let contact = || raft.last_contact();
         let blocking = timeouts.waits.apply(request);
         let seed = self.context.next_seed();
+
         Ok(match wanted {
             StateRead::RaftConfiguration => {
                 with_contact(status::configuration(raft, &pool.members()), contact())

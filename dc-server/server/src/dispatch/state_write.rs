@@ -26,6 +26,7 @@ impl Dispatcher {
         {
             return Ok(Answer::plain("true"));
         }
+
         let _first_attempt = self.sessions.lock_attempts.begin(&request.operation).await;
         let op = self.command(request, authorizer).await?;
         query::check(&request.operation)?;
@@ -36,6 +37,7 @@ impl Dispatcher {
                 return Ok(self.context.queries.write_answer(&denied, authorizer)?);
             }
         };
+
         if let WriteOp::ConfigSet { definition, .. } = &op {
             // A new leader may not have all entries yet.
             self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
@@ -45,6 +47,7 @@ impl Dispatcher {
             let check = move || check_entry(&entries, &definition, &home).map_err(RpcError::Bad);
             self.context.queries.run_apart(authorizer, check).await?;
         }
+
         let epoch = self.context.write_epoch(&request.operation)?;
         let applied = self.context.write(request, &op, epoch).await?;
         replication::log_recovery(&request.operation, &op);
@@ -83,6 +86,7 @@ impl Dispatcher {
             let op = WriteOp::from_operation(operation)?;
             op.ok_or_else(|| RpcError::Bad("not a request for the state".to_owned()))
         };
+
         match &request.operation {
             Operation::SessionCreate(definition) => {
                 let id = self.sessions.new_session_id(request.request_id);

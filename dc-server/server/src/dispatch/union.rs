@@ -49,6 +49,7 @@ impl Dispatcher {
         if !UnionLookup::can_merge(&union.lookup.subject) {
             return Err(RpcError::Bad("only lists can be merged from several datacenters".into()));
         }
+
         let mut changes = self.context.federation.as_ref().map(Federation::changes);
         let parts = self.ask_parts(request, union).await;
         let queries = &self.context.queries;
@@ -56,6 +57,7 @@ impl Dispatcher {
         let Some((index, until)) = self.context.wait_deadline(request) else {
             return parts.merge(queries, &client, union, request).await;
         };
+
         let has_changed = if union.seen.is_empty() {
             index_sum(&parts.all()) != index
         } else {
@@ -64,6 +66,7 @@ impl Dispatcher {
         if has_changed {
             return parts.merge(queries, &client, union, request).await;
         }
+
         let health = parts.health_by_datacenter();
         let mut changed = pin!(self.wait_for_change(request, union, &parts, until));
         loop {
@@ -77,9 +80,9 @@ impl Dispatcher {
                 biased;
                 () = &mut changed => break,
                 () = health_changed => {
-                    let now = self.health_by_datacenter();
-                    if health.iter().any(|(dc, status)| now.get(dc).is_some_and(|now| now != status))
-                        || (union.datacenters.is_empty() && now.len() != health.len())
+                    let current = self.health_by_datacenter();
+                    if health.iter().any(|(dc, before)| current.get(dc).is_some_and(|now| now != before))
+                        || (union.datacenters.is_empty() && current.len() != health.len())
                     {
                         break;
                     }
@@ -87,6 +90,7 @@ impl Dispatcher {
                 () = sleep_until(until) => break,
             }
         }
+
         self.ask_parts(request, union).await.merge(queries, &client, union, request).await
     }
 
@@ -98,8 +102,9 @@ impl Dispatcher {
         } else {
             union.datacenters.clone()
         };
+
         let client = self.client(request);
-        let one = async |dc: &Datacenter| {
+        let ask = async |dc: &Datacenter| {
             let status = health.get(dc).map_or_else(|| "unknown".to_owned(), Clone::clone);
             let response = self.ask_part(request, union, dc).await;
             let response = match response {
@@ -108,6 +113,7 @@ impl Dispatcher {
                 }
                 Err(error) => Err(error),
             };
+
             let part = UnionPart {
                 dc: dc.clone(),
                 index: response.as_ref().map_or(0, |(answer, _)| answer.meta.index),
@@ -121,7 +127,8 @@ impl Dispatcher {
             };
             (part, response.ok().map(|(answer, _)| answer))
         };
-        UnionParts(join_all(datacenters.iter().map(one)).await)
+
+        UnionParts(join_all(datacenters.iter().map(ask)).await)
     }
 
     /// Returns whose turn it is to process long answers. Each datacenter checks the token itself.
@@ -191,7 +198,7 @@ impl Dispatcher {
         until: Instant,
     ) {
         let wait = until.saturating_duration_since(Instant::now());
-        let one = async |part: &UnionPart| {
+        let wait_for_part = async |part: &UnionPart| {
             let blocking = Some(Blocking { index: part.index, wait });
             loop {
                 let request =
@@ -204,8 +211,9 @@ impl Dispatcher {
                 }
             }
         };
+
         let available = parts.0.iter().map(|(part, _)| part).filter(|part| part.index > 0);
-        let mut changes: FuturesUnordered<_> = available.map(one).collect();
+        let mut changes: FuturesUnordered<_> = available.map(wait_for_part).collect();
         if changes.next().await.is_none() {
             sleep_until(until).await;
         }
@@ -257,6 +265,7 @@ impl UnionParts {
             let errors: Vec<String> = errors.map(|(dc, error)| format!("{dc}: {error}")).collect();
             return Err(RpcError::Failed(format!("no datacenter answered: {}", errors.join("; "))));
         }
+
         let mirrored = answers.iter().any(|answer| answer.meta.mirrored);
         let meta = AnswerMeta {
             index: index_sum(&parts),
@@ -268,6 +277,7 @@ impl UnionParts {
             parts,
             ..AnswerMeta::default()
         };
+
         let bodies: Vec<Bytes> = answers.into_iter().map(|answer| answer.body).collect();
         let lookup = union.lookup.clone();
         let len = bodies.iter().map(Bytes::len).sum();

@@ -176,6 +176,7 @@ async fn wait(
     let mut timer = pin!(tokio::time::sleep_until(until));
     let mut watch = view.watches().watch(query::topics(&state, operation));
     let mut was_absent = false;
+
     loop {
         let changed = watch.changed();
         state = view.load();
@@ -187,6 +188,7 @@ async fn wait(
             watch = view.watches().watch(topics);
             continue;
         }
+
         let lineage_now = state.lineage();
         drop(state);
         let ResponseHead { index, outcome } = queries.head(view, operation, authorizer).await?;
@@ -194,6 +196,7 @@ async fn wait(
             above = above.max(index);
         }
         was_absent = outcome == AnswerOutcome::Absent;
+
         let has_changed = match operation {
             // A lower index is possible: the primary datacenter may have been rebuilt.
             Operation::Read(RecordRead::ConfigRead { replicate: true, .. })
@@ -204,6 +207,7 @@ async fn wait(
         if has_changed || lineage_now != lineage {
             return Ok(());
         }
+
         tokio::select! {
             biased;
             () = queries.woken().run(changed) => {}

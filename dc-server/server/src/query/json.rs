@@ -113,6 +113,7 @@ pub(super) fn transaction(
             go_json::write(out, &FailureJson { op_index: failure.op, what: &failure.what });
         });
     }
+
     if freshness == FreshnessFields::Included {
         out.extend_from_slice(
             b",\"Index\":0,\"LastContact\":0,\"KnownLeader\":true,\"ConsistencyLevel\":\"\"",

@@ -34,6 +34,7 @@ pub(super) fn keys(
             if !visibility.shows_key(key) {
                 return ControlFlow::Continue(());
             }
+
             let rest = &key[prefix.len()..];
             match rest.find(separator).filter(|_| !separator.is_empty()) {
                 None => {
@@ -47,6 +48,7 @@ pub(super) fn keys(
                 }
             }
         });
+
         match walked {
             ControlFlow::Break(Some(next)) => from = next,
             ControlFlow::Break(None) | ControlFlow::Continue(()) => return list.finish(),

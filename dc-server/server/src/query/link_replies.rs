@@ -45,6 +45,7 @@ impl LinkReplies {
             Ok(answer) if deflated_bodies::BODY_LENS.contains(&answer.body.len()) => answer,
             other => return self.encode(other).await,
         };
+
         if let Some(known) = known_body(request)
             && let Some(body) = self.deflated.get(&answer.body).await
         {
@@ -58,6 +59,7 @@ impl LinkReplies {
                 return self.within_limit(deflated.len(), || encode_deflated_reply(&answer)).await;
             }
         }
+
         self.encode(Ok(answer)).await
     }
 

@@ -94,6 +94,7 @@ pub(super) fn parts(catalog: &Catalog, lookup: &CatalogLookup) -> Vec<CatalogPar
         }
         LookupSubject::Address(_) => return vec![CatalogPart::Nodes, CatalogPart::Instances],
     };
+
     if by_meta {
         // The nodes' metadata determines the selection.
         parts.push(CatalogPart::Nodes);
@@ -181,16 +182,18 @@ pub fn count_since(
     };
     let everything = Visibility::unrestricted();
     let selector = RecordSelector::new(state, home, lookup, &everything)?;
+
     // Count unhealthy instances too.
     let mut count = InstanceCount::default();
     for (found, behind) in selector.instances(state.catalog(), service) {
-        let created = found.1.service().create_index;
+        let (host, instance) = found;
+        let created = instance.service().create_index;
         if created < index {
             continue;
         }
         count.newest = count.newest.max(created);
 
-        let weights = found.1.service().value.weights;
+        let weights = instance.service().value.weights;
         let passes = is_passing(&found) && behind == CheckStatus::Passing;
         let is_healthy = match lookup.selection.worst_status {
             Some(worst) => selector.is_healthy(&found) && behind <= worst,
@@ -198,8 +201,9 @@ pub fn count_since(
         };
         count.total += 1;
         count.total_weight += u64::from(weights.passing.max(1));
-        let node = &found.0.node().value;
-        let unconfirmed = node.unconfirmed_instance(&found.1.service().value);
+
+        let node = &host.node().value;
+        let unconfirmed = node.unconfirmed_instance(&instance.service().value);
         if unconfirmed.is_some() && !is_critical(&found) {
             count.unconfirmed += 1;
             count.unconfirmed_by = count.unconfirmed_by.max(unconfirmed);
@@ -221,7 +225,9 @@ pub fn count_since(
             count.failing += 1;
         }
     }
-    // Its lookups fail. An error here would also end the forecasts of other services.
+
+    // A filter that needs too much work makes the lookups of this service fail, so nothing is counted. An error
+    // here would also end the forecasts of other services.
     Ok(selector.filter.check_work().map(|()| count).unwrap_or_default())
 }
 
@@ -237,8 +243,9 @@ pub fn healthy_addresses(
     let (LookupSubject::Health { service, .. }, Ok(selector)) = (&lookup.subject, selector) else {
         return Vec::new();
     };
+
     let is_healthy =
-        |it: &PlacedInstance<'_>| lookup.selection.worst_status.is_some() || is_passing(it);
+        |placed: &PlacedInstance<'_>| lookup.selection.worst_status.is_some() || is_passing(placed);
     let address = |(host, instance): PlacedInstance<'_>| {
         let presentation = Presentation { wan, weight: None, qualifies_nodes: false };
         let node = host.node().value.translate_address(wan);
@@ -246,6 +253,7 @@ pub fn healthy_addresses(
         let address = if service.address.is_empty() { &node.address } else { &service.address };
         (address.clone(), service.port)
     };
+
     let mut found = instances(state.catalog(), service, &selector, is_healthy);
     found.retain(|instance| is_trusted(instance, Trust::Remote));
     found.into_iter().map(address).collect()
@@ -299,6 +307,7 @@ pub(super) fn body(
     let shown = Presentation { wan: selection.wan, weight: None, qualifies_nodes };
     let view = json::CatalogView { home, presentation: shown };
     let selector = RecordSelector::new(state, home, lookup, visibility)?;
+
     let body = match subject {
         LookupSubject::Nodes => {
             let nodes = nodes(catalog, &selector);
@@ -338,6 +347,7 @@ pub(super) fn body(
                     if remote.is_some() { Trust::Remote } else { Trust::Local },
                 );
             }
+
             let shown = Presentation { weight: sample.apply(&mut found), ..shown };
             let view = json::CatalogView { presentation: shown, ..view };
             selector.with_destinations(catalog, service, &found, |found| {
@@ -366,6 +376,7 @@ pub(super) fn body(
             if json { json::checks(view, &checks) } else { records::checks(&checks) }
         }
     };
+
     selector.filter.check_work()?;
     Ok(body)
 }
@@ -402,8 +413,8 @@ fn node_instances<'a>(
     selector: &RecordSelector<'_>,
 ) -> Option<NodeInstances<'a>> {
     let host = host(catalog, name).filter(|host| selector.visibility.shows_host(host))?;
-    let instances = host.instances().filter(|it| {
-        let service = &it.service().value;
+    let instances = host.instances().filter(|instance| {
+        let service = &instance.service().value;
         selector.visibility.shows_service(&service.name) && selector.filter.matches(service)
     });
     let filtered = !selector.selection.filter.is_empty();
@@ -437,14 +448,15 @@ fn names<'a>(catalog: &'a Catalog, selector: &RecordSelector<'_>) -> ServiceTags
             catalog.names().iter().filter(|(name, _)| selector.visibility.shows_service(name));
         return names.map(|(name, usage)| (&**name, usage.tags().collect())).collect();
     }
+
     let mut names = ServiceTags::new();
     // The fields of the nodes determine the selection, so it must not depend on hidden ones.
     let hosts = catalog.hosts().filter(|host| selector.visibility.shows_host(host));
     for host in hosts.filter(|host| has_meta(host, selector.selection)) {
         let visible = host
             .instances()
-            .filter(|it| selector.visibility.shows_service(&it.service().value.name));
-        for instance in visible.filter(|it| selector.matches_filter(&(host, it))) {
+            .filter(|instance| selector.visibility.shows_service(&instance.service().value.name));
+        for instance in visible.filter(|instance| selector.matches_filter(&(host, instance))) {
             let service = &instance.service().value;
             let name = if selector.selection.connect {
                 service.connect_service().filter(|name| selector.visibility.shows_service(name))
@@ -456,6 +468,7 @@ fn names<'a>(catalog: &'a Catalog, selector: &RecordSelector<'_>) -> ServiceTags
             }
         }
     }
+
     if selector.selection.connect {
         selector.add_linked_names(catalog, &mut names);
     }
@@ -472,10 +485,11 @@ fn instances<'a>(
     if gateways::kind(selector.selection).is_some() && !selector.visibility.shows_service(service) {
         return Vec::new();
     }
-    let found = selector.instances(catalog, service);
-    let found =
-        found.filter(|(it, behind)| *behind <= selector.worst_behind && selector.is_healthy(it));
-    let mut found: Vec<_> = found.map(|(it, _)| it).filter(also).collect();
+
+    let selected = selector.instances(catalog, service);
+    let healthy = selected
+        .filter(|(placed, behind)| *behind <= selector.worst_behind && selector.is_healthy(placed));
+    let mut found: Vec<_> = healthy.map(|(placed, _)| placed).filter(also).collect();
     selector.nearest_first(&mut found, |(host, _)| host);
     found
 }
@@ -486,24 +500,28 @@ fn checks<'a>(
     selector: &RecordSelector<'_>,
 ) -> Vec<PlacedCheck<'a>> {
     let admitted = |placed: &PlacedCheck<'a>| {
+        let (host, check) = *placed;
         selector.visibility.shows_check(placed)
-            && selector.filter.matches(&shown_check(placed.0, &placed.1.value))
+            && selector.filter.matches(&shown_check(host, &check.value))
     };
     let of_host = |host: &'a CatalogHost| host.checks().map(move |check| (host, check));
+
     let mut checks: Vec<PlacedCheck<'a>> = match subject {
         LookupSubject::NodeChecks(name) => {
             return catalog.host(name).into_iter().flat_map(of_host).filter(admitted).collect();
         }
         LookupSubject::ServiceChecks(name) => {
             let instances = catalog.instances(name);
-            let of_it =
-                |(host, i): PlacedInstance<'a>| host.checks_of(i).map(move |check| (host, check));
-            instances.flat_map(of_it).collect()
+            let of_instance = |(host, instance): PlacedInstance<'a>| {
+                host.checks_of(instance).map(move |check| (host, check))
+            };
+            instances.flat_map(of_instance).collect()
         }
         LookupSubject::State(Some(status)) => catalog.checks_in(*status).collect(),
         _ => catalog.hosts().flat_map(of_host).collect(),
     };
-    checks.retain(|checked| admitted(checked) && has_meta(checked.0, selector.selection));
+
+    checks.retain(|&(host, check)| admitted(&(host, check)) && has_meta(host, selector.selection));
     selector.nearest_first(&mut checks, |(host, _)| host);
     checks
 }
@@ -546,9 +564,10 @@ impl<'a> RecordSelector<'a> {
         service: &Text,
     ) -> impl Iterator<Item = (PlacedInstance<'c>, CheckStatus)> {
         let linked =
-            gateways::kind(self.selection).map(|it| gateways::linked(catalog, it, service));
+            gateways::kind(self.selection).map(|kind| gateways::linked(catalog, kind, service));
         let own = catalog.instances_in(&group_key(service, self.selection));
         let all = own.chain(linked.unwrap_or_default());
+
         let behind = LazyCell::new(move || self.status_behind_gateways(catalog, service));
         all.filter(|it| self.visibility.shows_instance(it)).filter_map(move |found| {
             if self.is_terminating(&found) {

@@ -104,7 +104,7 @@ pub(super) fn head(state: &ReplicatedState, read: &MeshRead) -> (u64, bool) {
         MeshSource::Destination(names) => {
             let entries = names.map(|name| entries.get(SERVICE_INTENTIONS, name));
             entries
-                .map(|it| it.map_or(of_kind, |it| it.changed_index))
+                .map(|found| found.map_or(of_kind, |entry| entry.changed_index))
                 .into_iter()
                 .fold(0, u64::max)
         }
@@ -117,6 +117,7 @@ pub(super) fn head(state: &ReplicatedState, read: &MeshRead) -> (u64, bool) {
             changes.fold(state.mesh_ca().index(), u64::max)
         }
     };
+
     match read {
         MeshRead::Intention(key) => (index, find(entries, key).is_some()),
         _ => (index, true),
@@ -138,6 +139,7 @@ pub(super) fn body(
         intention::sort(&mut intentions);
         Some(json!(intentions))
     };
+
     let value = match read {
         MeshRead::Roots => ca.map(|ca| roots(ca, index)).transpose()?,
         MeshRead::CaConfiguration => ca.map(|ca| configuration(ca, index)),
@@ -183,6 +185,7 @@ pub(super) fn body(
             found.map(|intention| json!(intention))
         }
     };
+
     Ok(value.map(|value| go_json::to_string(&value).into()))
 }
 
@@ -247,6 +250,7 @@ fn roots(ca: &MeshCa, index: u64) -> Result<Value, RpcError> {
             modify_index: index,
         })
     };
+
     Ok(json!(RootList {
         active_root_id: bundle.active.id.clone(),
         trust_domain: bundle.trust_domain.clone(),
@@ -265,6 +269,7 @@ fn configuration(ca: &MeshCa, index: u64) -> Value {
     if ca.bundle.is_external {
         config["RootCert"] = json!(ca.bundle.active.certificate);
     }
+
     json!({
         "Provider": PROVIDER,
         "Config": config,

@@ -72,6 +72,7 @@ pub(super) fn is_large_lookup(catalog: &Catalog, lookup: &CatalogLookup) -> bool
     if filter::has_patterns(filter) {
         return true;
     }
+
     let large = |records: &mut dyn Iterator<Item = ()>| are_large(records.map(|()| of_record));
     match &lookup.subject {
         LookupSubject::Nodes => large(&mut catalog.hosts().map(drop)),

@@ -50,6 +50,7 @@ pub(super) fn config_entries(
             config_entry_read_permission(&entry.definition.kind, &entry.definition.name);
         permission.is_none_or(|permission| visibility.shows(&permission))
     };
+
     Ok(match (kind, name) {
         (Some(kind), Some(name)) => all.get(kind, name).map(|entry| json::config_entry(entry)),
         (Some(kind), None) => Some(json::config_entries(all.of_kind(kind).filter(is_visible))),
@@ -117,6 +118,7 @@ pub(super) fn sessions(
         SessionSelect::Node(node) => all.of_node(node).filter(is_visible).collect(),
         SessionSelect::Id(id) => all.get(id).into_iter().filter(is_visible).collect(),
     };
+
     let shown = selected.into_iter().map(|session| {
         let locked = state.kv().locked_by(&session.id);
         describe_session(
@@ -149,6 +151,7 @@ pub(super) fn queries(
             }
         },
     };
+
     let json = found.into_iter().map(|it| query_json(it, &it.definition, authorizer));
     let json: Vec<String> = json.collect::<Result<_, _>>()?;
     Ok(Some(format!("[{}]", json.join(",")).into()))

@@ -26,6 +26,7 @@ pub(super) fn services<'a>(
         summary.tags.extend(service.tags.iter().cloned());
         summary.nodes.insert(host.node().value.name.clone());
         summary.instance_count += 1;
+
         let mut worst = CheckStatus::Passing;
         for check in checks_at(&(host, instance)) {
             let status = check.value.status;
@@ -42,6 +43,7 @@ pub(super) fn services<'a>(
             CheckStatus::Critical => summary.instances_critical += 1,
         }
     }
+
     let list: Vec<ServiceSummary> = services.into_values().collect();
     serde_json::to_vec(&list).expect("lists of text and numbers can always be encoded").into()
 }

@@ -103,24 +103,30 @@ fn check_instances<'a>(
     services: impl IntoIterator<Item = (&'a Text, &'a CatalogService)>,
     checks: impl IntoIterator<Item = (&'a Text, &'a HealthCheck)>,
 ) -> Result<(), RpcError> {
+    // By node and service ID: the new definitions of an instance, and the number of checks that it gains.
     let mut changed = BTreeMap::<_, (Vec<&CatalogService>, usize)>::new();
     for (node, service) in services {
         changed.entry((fold(node), fold(&service.id))).or_default().0.push(service);
     }
-    for (node, check) in checks.into_iter().filter(|(_, it)| !it.service_id.is_empty()) {
+    for (node, check) in checks.into_iter().filter(|(_, check)| !check.service_id.is_empty()) {
         let stored = catalog.host(node).and_then(|host| host.check(&check.id));
         if stored.is_none_or(|it| it.value.service_id != check.service_id) {
             changed.entry((fold(node), fold(&check.service_id))).or_default().1 += 1;
         }
     }
+
     for ((node, id), (new, added)) in changed {
         let stored = catalog.host(&node).and_then(|host| {
             let instance = host.instance(&id)?;
             Some((&instance.service().value, host.checks_of(instance).count()))
         });
-        let (len, count) = stored.map_or((0, 0), |(it, count)| (it.repeated_len(count), count));
-        let service =
-            new.into_iter().max_by_key(|it| it.repeated_len(1)).or(stored.map(|(it, _)| it));
+
+        let (len, count) =
+            stored.map_or((0, 0), |(service, count)| (service.repeated_len(count), count));
+        let service = new
+            .into_iter()
+            .max_by_key(|service| service.repeated_len(1))
+            .or(stored.map(|(service, _)| service));
         if let Some(service) = service.filter(|it| it.repeated_len(count + added) > len) {
             service.check_room_for(count + added).map_err(RpcError::Bad)?;
         }
@@ -146,6 +152,7 @@ fn check_session(definition: &SessionDefinition) -> Result<(), RpcError> {
             u128::from(ttl_ms) * 1_000_000,
         )));
     }
+
     if !remote {
         return Ok(());
     }

@@ -101,11 +101,13 @@ impl VisibleChanges {
         if let Some(seen) = seen.filter(|seen| seen.version >= version) {
             return seen.index.min(index);
         }
+
         let mut hasher = DefaultHasher::new();
         body.hash(&mut hasher);
         let digest = hasher.finish();
         let seen = seen.filter(|seen| seen.digest == digest);
         let index = seen.map_or(index, |seen| seen.index.min(index));
+
         let answer = SeenAnswer { version, digest, index, is_empty: body.len() <= EMPTY_LEN };
         self.0.rcu(|all| {
             if all.len() >= ANSWERS_MAX && !all.contains_key(&key) {

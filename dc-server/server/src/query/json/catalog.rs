@@ -185,12 +185,14 @@ fn service_node(
 ) {
     let node = view.node(node);
     let service = record.value.present(view.presentation);
+
     let mut fields = NodeView { datacenter: view.home.as_str(), node: &node }.fields();
     for field in fields.iter_mut().filter(|field| field.name == "Meta") {
         field.name = "NodeMeta";
     }
     out.push(b'{');
     write_fields(out, "", &fields, EmptyValues::NullMaps);
+
     let mut fields = service.fields();
     for field in &mut fields {
         match field.name {
@@ -199,11 +201,13 @@ fn service_node(
             _ => {}
         }
     }
+
     // Unlike in other answers, the weights precede the metadata.
     let position = |name: &str| fields.iter().position(|field| field.name == name);
     if let (Some(meta), Some(weights)) = (position("Meta"), position("Weights")) {
         fields[meta..=weights].rotate_right(1);
     }
+
     write_fields(out, "Service", &fields, EmptyValues::Collections);
     put_indexes(out, record.create_index, record.modify_index);
 }

@@ -89,19 +89,22 @@ impl RecordSelector<'_> {
         if !found.iter().any(|it| self.is_terminating(it)) {
             return encode(found);
         }
+
         // Lookups ignore case. The gateway's certificate has the spelling of its link.
         let links = catalog.links_of(TERMINATING_GATEWAY, service);
-        let registered = catalog.instances(service).next().map(|(_, it)| &*it.service().value.name);
+        let registered =
+            catalog.instances(service).next().map(|(_, instance)| &*instance.service().value.name);
         let shown = found.iter().map(|placed @ &(host, instance)| {
             if !self.is_terminating(placed) {
                 return (host, Cow::Borrowed(instance));
             }
             let gateway = &instance.service().value;
-            let own = links.iter().filter(|it| is_same_name(&it.gateway, &gateway.name));
-            let mut names = gateway.linked_services().chain(own.map(|it| &*it.service));
-            let name = names.find(|it| is_same_name(it, service)).or(registered);
+            let own = links.iter().filter(|link| is_same_name(&link.gateway, &gateway.name));
+            let mut names = gateway.linked_services().chain(own.map(|link| &*link.service));
+            let name = names.find(|name| is_same_name(name, service)).or(registered);
             (host, Cow::Owned(instance.with_destination(name.unwrap_or(service))))
         });
+
         let shown: Vec<(_, Cow<'_, CatalogInstance>)> = shown.collect();
         encode(&Vec::from_iter(shown.iter().map(|(host, instance)| (*host, &**instance))))
     }
@@ -133,6 +136,7 @@ pub(super) fn services(catalog: &Catalog, gateway: &Text, visibility: &Visibilit
             names.entry(fold(&name)).or_insert(name);
         }
     }
+
     let mut rows = Vec::new();
     for name in names.values() {
         let kinds = [INGRESS_GATEWAY, TERMINATING_GATEWAY].into_iter();
@@ -150,6 +154,7 @@ pub(super) fn services(catalog: &Catalog, gateway: &Text, visibility: &Visibilit
             rows.push(row);
         }
     }
+
     go_json::to_string(&rows).into()
 }
 

@@ -66,12 +66,15 @@ impl ServedCatalog {
         let VisibleCatalog { dc, state, authorizer } = &self.home;
         let visibility = Visibility::new(authorizer, &CATALOG);
         let selector = RecordSelector::new(state, dc, request, &visibility)?;
-        let all = self.moved.iter().flat_map(|(name, all)| all.iter().map(move |it| (name, it)));
-        let all: Vec<_> = all
+
+        let named =
+            self.moved.iter().flat_map(|(name, parts)| parts.iter().map(move |part| (name, part)));
+        let all: Vec<_> = named
             .map(|(name, part)| (name, part, Visibility::new(&part.catalog.authorizer, &CATALOG)))
             .collect();
         let found = all.iter().map(|(name, part, shown)| part.find(name, request, shown));
         let found = found.collect::<Result<Vec<_>, _>>()?;
+
         let moved: BTreeSet<FoldedKey> = self.moved.keys().map(fold).collect();
         let stays = |name: &str| !moved.contains(&fold(&name.into()));
         let view = json::CatalogView { home: dc, presentation: Presentation::default() };
@@ -94,9 +97,11 @@ impl ServedCatalog {
                 [json::checks(view, &local)].into_iter().chain(remote).collect()
             }
         };
+
         let selectors = found.iter().map(|part| &part.selector);
         selectors.chain([&selector]).try_for_each(|it| it.filter.check_work())?;
-        let is_filtered = visibility.is_filtered() || all.iter().any(|it| it.2.is_filtered());
+        let is_filtered =
+            visibility.is_filtered() || all.iter().any(|(_, _, shown)| shown.is_filtered());
         Ok(ServedBody { parts, is_filtered })
     }
 }
@@ -117,6 +122,7 @@ impl ServedPart {
             prefer_confirmed(&mut found, self.trust);
             selector.filter.check_work()?;
         }
+
         let presentation = Presentation {
             wan: self.lookup.selection.wan,
             weight: self.portion.apply(&mut found),

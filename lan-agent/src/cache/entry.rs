@@ -243,12 +243,14 @@ impl CacheEntry {
         if known_failures.is_empty() {
             return Answer::clone(cached);
         }
+
         if let Some(pruned) = &*self.pruned.load()
             && Arc::ptr_eq(&pruned.source, cached)
             && Arc::ptr_eq(&pruned.known_failures, known_failures)
         {
             return pruned.answer.clone();
         }
+
         let answer = super::prune::prune_answer(cached, &self.key.lookup, known_failures);
         let pruned = PrunedAnswer {
             source: cached.clone(),

@@ -117,15 +117,18 @@ impl Cache {
             Ok(None) => return,
             Err(error) => return warn!(%path, %error, "could not read the cache file"),
         };
+
         let (entries, error) = decode(&content);
         let is_damaged = error.is_some();
         if let Some(error) = error {
             warn!(%path, reason = %error, entries = entries.len(), "cache file partly unreadable");
         }
+
         debug!(%path, entries = entries.len(), "cache loaded");
         for saved in entries {
             self.restore(saved, now_ms);
         }
+
         // Entries that are appended after an invalid one could not be read.
         if is_damaged {
             self.save(now_ms, true);

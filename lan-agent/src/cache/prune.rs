@@ -92,6 +92,7 @@ pub fn prune_answer(answer: &Answer, read: &CachedRead, known_failures: &KnownFa
         }
         _ => None,
     };
+
     let body = pruned.unwrap_or_else(|| answer.body.clone());
     Answer { body, ..answer.clone() }
 }
@@ -102,12 +103,18 @@ pub fn has_removed_all(answer: &Answer, pruned: &Answer, read: &CachedRead) -> b
     if answer.meta.served.is_empty() || pruned.body.len() == answer.body.len() {
         return false;
     }
-    let is_critical =
-        |row: &InstanceWithChecks| row.checks.iter().any(|it| it.status == CheckStatus::Critical);
+
+    let is_critical = |row: &InstanceWithChecks| {
+        row.checks.iter().any(|check| check.status == CheckStatus::Critical)
+    };
     let all_critical = match (&lookup.subject, lookup.format) {
         (_, AnswerFormat::Json) => {
             let is_critical = |row: &Value| {
-                row["Checks"].as_array().into_iter().flatten().any(|it| it["Status"] == "critical")
+                row["Checks"]
+                    .as_array()
+                    .into_iter()
+                    .flatten()
+                    .any(|check| check["Status"] == "critical")
             };
             let body: Value = serde_json::from_slice(&pruned.body).unwrap_or_default();
             let rows = body.get("Nodes").unwrap_or(&body).as_array();

@@ -84,12 +84,14 @@ pub fn decide(
         // The answer is current, which satisfies any maximum age.
         return CacheDecision::UseCached;
     }
+
     let too_old = control.must_revalidate || control.max_age.is_some_and(|max| age > max);
     if too_old {
         return CacheDecision::Fetch {
             or_cached: control.stale_if_error.is_some_and(|max| age <= max),
         };
     }
+
     match refresh {
         // No task refreshes the entry.
         RefreshState::None if reachable => CacheDecision::Fetch { or_cached: true },

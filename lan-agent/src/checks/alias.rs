@@ -80,6 +80,7 @@ impl AliasCheck {
                 Some(checks.map(|entry| Arc::new(entry.check.clone())).collect::<Vec<_>>())
             });
             self.send_result(&results, self.evaluate(checks.as_deref())).await;
+
             sleep(LOCAL_UPDATE_INTERVAL_MIN).await;
             tokio::select! {
                 biased;
@@ -114,6 +115,7 @@ impl AliasCheck {
                     }
                 }
             }
+
             if index == 0 {
                 // The next query does not block, so wait here.
                 sleep(RETRY_BACKOFF.jittered_delay(failures, &mut random)).await;

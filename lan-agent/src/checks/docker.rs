@@ -100,6 +100,7 @@ impl DockerRunner {
             }
             self.unfinished = None;
         }
+
         let container = &*self.command.container;
         let exec_config = json!({
             "AttachStdin": false,
@@ -109,11 +110,13 @@ impl DockerRunner {
             "Cmd": command_line(&self.command),
         });
         let id = self.client.create_exec(container, &exec_config).await?;
+
         self.unfinished = Some(id.clone());
         let mut exec = DockerExec { client: self.client.clone(), id, finished: false };
         let mut reply = exec.client.start_exec(container, &exec.id).await?;
         read_output(&mut reply, output).await?;
         let code = exec.exit_code().await?;
+
         exec.finished = true;
         self.unfinished = None;
         Ok(code)

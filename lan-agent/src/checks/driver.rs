@@ -147,6 +147,7 @@ impl CheckDriver {
                 self.handle_command(check, command);
             }
             self.process_pending();
+
             let next = self.timers.next();
             tokio::select! {
                 biased;
@@ -157,6 +158,7 @@ impl CheckDriver {
                 () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
             }
         }
+
         self.checks.clear();
         self.jobs.shutdown().await;
     }
@@ -169,10 +171,12 @@ impl CheckDriver {
         while let Some(joined) = self.jobs.try_join_next_with_id() {
             self.finish_run(joined);
         }
+
         let now = Instant::now();
         while let Some(check) = self.timers.pop(now) {
             self.enqueue(check);
         }
+
         for kind in [RunKind::Program, RunKind::Request] {
             while let Some(check) = self.slots(kind).start_next() {
                 self.launch(check, kind);
@@ -202,6 +206,7 @@ impl CheckDriver {
             }
             self.stop(&check);
         }
+
         self.last_generation += 1;
         let generation = self.last_generation;
         let mode = match (self.prepare)(&definition) {
@@ -300,6 +305,7 @@ impl CheckDriver {
         };
         let Some(CheckRun { check, kind, started }) = self.running.remove(&id) else { return };
         self.slots(kind).release();
+
         let Some(check) = check else { return };
         let Some(entry) = self.checks.get_mut(&check) else { return };
         let CheckMode::Scheduled(scheduled) = &mut entry.mode else { return };
@@ -318,10 +324,12 @@ impl CheckDriver {
                 )
             }
         };
+
         let now = Instant::now();
         scheduled.pace = if now - started > SLOW_RUN_MIN { RunPace::Slow } else { RunPace::Prompt };
         let at = scheduled.schedule.next_after(now);
         scheduled.stage = RunStage::Due(self.timers.add(at, check.clone()));
+
         match scheduled.thresholds.record(result.health) {
             Some(health) => self.report(&check, health, &result.output),
             None => {

@@ -86,12 +86,14 @@ async fn call(
         [(CONTENT_TYPE, "application/grpc"), (TE, "trailers"), (USER_AGENT, http::USER_AGENT)];
     let fields = fields.map(|(name, value)| (name, HeaderValue::from_static(value)));
     request.headers_mut().extend(fields);
+
     let mut reply = over_http2(stream, request).await.map_err(|error| error.to_string())?;
     if reply.head.status != StatusCode::OK {
         return Err(format!("the server returned {}: it may not support gRPC", reply.head.status));
     }
     // A response without a body has the status in its headers.
     require_ok_status(&reply.head.headers)?;
+
     let answer = reply.read(ANSWER_LEN_MAX).await.map_err(|error| match error {
         ExchangeError::TooLong => "the response is too long".to_owned(),
         error => error.to_string(),

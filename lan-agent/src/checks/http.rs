@@ -61,11 +61,13 @@ pub(super) async fn check(
     let deadline = Instant::now() + timeout;
     let method = if http.method.is_empty() { "GET" } else { &http.method };
     let request = format!("HTTP {method} {}", without_password(&http.url));
+
     match timeout_at(deadline, send_following_redirects(http, method, tools, deadline)).await {
         Ok(Ok(mut reply)) => {
             let mut output = OutputTail::new(output_len_max);
             // The status is known: errors in the body do not matter.
             let _ = timeout_at(deadline, read_body(&mut reply, &mut output)).await;
+
             let status = reply.head.status;
             let reason = reason_phrase(&reply);
             let output = output.text();
@@ -138,6 +140,7 @@ impl PreparedRequest {
         let url = Url::parse(&http.url)?;
         let method = Method::from_bytes(method.as_bytes())
             .map_err(|_| format!("invalid HTTP method {method:?}"))?;
+
         let mut header = HeaderMap::new();
         for (name, values) in &http.headers {
             let invalid_header = || format!("invalid name or value of header {name:?}");
@@ -147,6 +150,7 @@ impl PreparedRequest {
                 header.append(&name, value);
             }
         }
+
         if let (Some(user), false) = (&url.user, header.contains_key(header::AUTHORIZATION)) {
             let basic = HeaderValue::from_str(&format!("Basic {}", STANDARD.encode(user)));
             header.extend(basic.ok().map(|basic| (header::AUTHORIZATION, basic)));
@@ -155,6 +159,7 @@ impl PreparedRequest {
         for (name, value) in defaults {
             header.entry(name).or_insert(HeaderValue::from_static(value));
         }
+
         Ok(Self { url, method, header, body: Bytes::copy_from_slice(http.body.as_bytes()) })
     }
 
@@ -201,6 +206,7 @@ impl PreparedRequest {
             None => HeaderValue::from_str(&self.url.authority)
                 .map_err(|_| format!("invalid host {:?}", self.url.authority))?,
         };
+
         let uri = if version == Version::HTTP_2 {
             let authority = host.to_str().map_err(|_| "invalid Host header".to_owned())?;
             let path = self.url.path.as_str();
@@ -211,6 +217,7 @@ impl PreparedRequest {
             Uri::builder().path_and_query(self.url.path.as_str()).build()
         };
         let uri = uri.map_err(|error| format!("invalid path {}: {error}", self.url.path))?;
+
         let mut request = Request::new(self.body.clone());
         *request.method_mut() = self.method.clone();
         *request.uri_mut() = uri;

@@ -69,6 +69,7 @@ impl JsonClient {
         http.headers.extend(
             headers.map(|(name, value)| (name.as_str().into(), vec![value.expose().into()])),
         );
+
         let exchange = async {
             let mut reply = http::send_following_redirects(
                 &http,
@@ -82,6 +83,7 @@ impl JsonClient {
                 ExchangeError::TooLong => format!("the response has more than {len_max} bytes"),
                 error => format!("the response is incomplete: {error}"),
             })?;
+
             let status = reply.head.status;
             let document = match serde_json::from_slice(&body) {
                 Ok(document) => document,
@@ -97,6 +99,7 @@ impl JsonClient {
             let retry_after = retry_after(&reply.head.headers, WallClock::System.now());
             Ok(JsonResponse { status: status.as_u16(), document, retry_after })
         };
+
         let result = timeout_at(request.deadline, exchange).await;
         let result = result.unwrap_or_else(|_| Err("no complete response in time".to_owned()));
         result.map_err(|reason| match request.url {
@@ -117,6 +120,7 @@ impl JsonRequest<'_> {
             let credentials = format!("Bearer {}", self.bearer_token);
             headers.insert("Authorization".into(), vec![credentials.into()]);
         }
+
         let method = match self.document {
             Some(_) => {
                 headers.insert("Content-Type".into(), vec!["application/json".into()]);
@@ -124,6 +128,7 @@ impl JsonRequest<'_> {
             }
             None => "GET",
         };
+
         HttpProbe {
             url: self.url.into(),
             method: method.into(),

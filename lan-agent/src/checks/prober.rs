@@ -153,6 +153,7 @@ pub(super) fn prepare(
     let default = if is_program(&definition.probe) { PROGRAM_TIMEOUT } else { REQUEST_TIMEOUT };
     let time_limit = if definition.timeout.is_zero() { default } else { definition.timeout };
     let time_limit = time_limit.min(DELAY_MAX);
+
     let kind = match definition.probe.clone() {
         Probe::Ttl(_) | Probe::Maintenance => return PreparedCheck::Reported,
         Probe::Alias { node, service } => return PreparedCheck::Alias { node, service },
@@ -174,6 +175,7 @@ pub(super) fn prepare(
             ProbeKind::OsService(name, program)
         }
     };
+
     let context = context.clone();
     PreparedCheck::Probe(Box::new(ConfiguredProbe {
         kind,

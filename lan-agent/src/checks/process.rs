@@ -124,6 +124,8 @@ impl CheckProgram {
         let args = args.to_vec();
         let not_started =
             || RunError::NotStarted { program: program.clone(), timeout: self.timeout };
+
+        // A program that hangs must not get another thread or process in each interval.
         let unfinished = match &mut self.previous {
             PreviousRun::Ended => None,
             PreviousRun::Starting(starting) => {
@@ -137,17 +139,19 @@ impl CheckProgram {
             return Err(error);
         }
         self.previous = PreviousRun::Ended;
+
         let deadline = Instant::now() + self.timeout;
         let name = program.clone();
         // If the receiver is dropped, the started program is dropped too, which kills it.
         let mut starting = run_on_new_thread(move || ProcessTree::start(&name, &args));
         let Ok(started) = timeout_at(deadline, &mut starting).await else {
-            let not_started = not_started();
+            let error = not_started();
             self.previous = PreviousRun::Starting(starting);
-            return Err(not_started);
+            return Err(error);
         };
         let started = started.unwrap_or_else(|_| Err(io::Error::other("cannot create a thread")));
         let (mut tree, mut pipe) = started.map_err(|source| RunError::Start { program, source })?;
+
         let mut output = OutputTail::new(self.output_len_max);
         let end = match timeout_at(deadline, tree.wait_and_read(&mut pipe, &mut output)).await {
             Ok(end) => end,
@@ -160,6 +164,8 @@ impl CheckProgram {
                 return Ok(ProgramRun { end, output });
             }
         }
+
+        // The program has ended, but may have left processes in the background.
         tree.signal_group(Signal::KILL);
         drain(&pipe, &mut output);
         Ok(ProgramRun { end, output })
@@ -268,6 +274,7 @@ pub(crate) fn kill_tree(ancestor: Pid) {
             break;
         }
     }
+
     for id in stopped.into_iter().map(NonZeroI32::get).filter_map(Pid::from_raw) {
         let _ = kill_process(id, Signal::KILL);
     }

@@ -33,6 +33,7 @@ pub async fn run(local: LocalServices) {
                 }
             }
         }
+
         sleep(PAUSE).await;
         if changes.changed().await.is_err() {
             return;

@@ -172,6 +172,7 @@ impl AnswerContext<'_> {
             let texts = node.txt.iter();
             texts.map(|text| Record::from_rdata(name.clone(), ttl, RData::TXT(text.clone())))
         };
+
         let address =
             node.addresses.for_record_type(kind).map(|address| record(name.clone(), ttl, &address));
         let mut answers: Vec<Record> = address.into_iter().collect();
@@ -183,6 +184,7 @@ impl AnswerContext<'_> {
             }
             _ => {}
         }
+
         self.answers_or_no_data(answers, additionals)
     }
 
@@ -212,6 +214,7 @@ impl AnswerContext<'_> {
         if !instances.all.iter().any(|instance| offers(&instance)) {
             return self.nxdomain();
         }
+
         let ttl = match &instances.prepared_query {
             None => self.settings.ttl_of_service(name),
             Some((_, Some(ttl))) => *ttl,
@@ -220,6 +223,7 @@ impl AnswerContext<'_> {
         if instances.has_shares {
             return self.shared_service(instances.all.iter().filter(offers), port, ttl, random);
         }
+
         let ordered = weighted_order(instances, random).filter(offers);
         match self.query.query_type {
             // Remote instances may stand behind one WAN address. Like Consul, ignore local duplicates.
@@ -288,6 +292,7 @@ impl AnswerContext<'_> {
         let kind = self.query.query_type;
         let name = &self.query.name;
         let count_max = self.addresses_max();
+
         let mut answers = Vec::new();
         let mut host = None;
         let mut seen = BTreeSet::new();
@@ -303,6 +308,7 @@ impl AnswerContext<'_> {
                 HostAddress::Host(_) => host = host.or(Some(address)),
             }
         }
+
         if answers.is_empty() {
             answers.extend(host.map(|host| record(name.clone(), ttl, &host)));
         }
@@ -347,6 +353,7 @@ impl AnswerContext<'_> {
         let own_names = DatacenterNames::new(self.zone, self.dc);
         let len_min = POINTER_LEN + RECORD_LEN_MIN + 6 + POINTER_LEN;
         let count_max = TARGETS_MAX.min(self.len_max / len_min + 1);
+
         let mut answers = Vec::new();
         let mut additionals = Vec::new();
         let mut host_targets = Vec::new();
@@ -357,23 +364,26 @@ impl AnswerContext<'_> {
             if answers.len() >= count_max {
                 break;
             }
+
             let of_other = instance.dc.as_ref().filter(|dc| *dc != self.dc);
             let of_other = of_other.map(|dc| DatacenterNames::new(self.zone, dc));
             let names = of_other.as_ref().unwrap_or(&own_names);
-            let Some((target, at)) = names.target(self, instance) else { continue };
+            let Some((target, address)) = names.target(self, instance) else { continue };
             let port = instance.port(port).unwrap_or_default();
             if !seen.insert((target.clone(), port)) {
                 continue;
             }
+
             let number = answers.len();
             if seen_targets.insert(target.clone()) {
-                match at {
+                match address {
                     HostAddress::Ip(_) => {
-                        additionals.push((number, record(target.clone(), ttl, at)));
+                        additionals.push((number, record(target.clone(), ttl, address)));
                     }
                     HostAddress::Host(_) => host_targets.push((number, target.clone())),
                 }
             }
+
             let node = names.node(&instance.node);
             if let Some(node) = node.filter(|_| self.settings.enable_additional_node_meta_txt)
                 && !instance.node.txt.is_empty()
@@ -383,6 +393,7 @@ impl AnswerContext<'_> {
                 let texts = texts.map(|text| Record::from_rdata(node.clone(), ttl, text));
                 additionals.extend(texts.map(|text| (number, text)));
             }
+
             let data = SRV::new(PRIORITY, weight, port, target);
             answers.push(Record::from_rdata(self.query.name.clone(), ttl, RData::SRV(data)));
         }
@@ -393,6 +404,7 @@ impl AnswerContext<'_> {
     pub(super) fn zone(&self, servers: &ServiceInstances, random: &mut SmallRng) -> DnsReply {
         let names = DatacenterNames::new(self.zone, self.dc);
         let ttl = seconds(self.settings.node_ttl);
+
         let mut name_servers = Vec::new();
         let mut additionals = Vec::new();
         let mut seen = BTreeSet::new();
@@ -410,6 +422,7 @@ impl AnswerContext<'_> {
             let zone = self.zone.name().clone();
             name_servers.push(Record::from_rdata(zone, ttl, RData::NS(NS(name))));
         }
+
         if self.query.query_type == RecordType::NS {
             return self.answers_or_no_data(name_servers, additionals);
         }

@@ -60,6 +60,7 @@ pub(super) fn encode(
 ) -> Vec<u8> {
     let len_max = answer_len_max(request, transport);
     let writer = MessageWriter { request, reply, settings, edns: edns(request, reply), len_max };
+
     let all = reply.answers.len();
     let limited = transport == Transport::Udp
         && len_max == PLAIN_LEN_MAX
@@ -69,6 +70,7 @@ pub(super) fn encode(
     } else {
         all
     };
+
     let (mut bytes, is_complete) = writer.write_fitting(count_max);
     if (!is_complete || count_max < all)
         && let Some(reply) = reply.without_weights()
@@ -76,6 +78,7 @@ pub(super) fn encode(
         let count_max = count_max.min(reply.answers.len());
         (bytes, _) = MessageWriter { reply: &reply, ..writer }.write_fitting(count_max);
     }
+
     if !is_complete || reply.truncated || (count_max < all && settings.enable_truncate) {
         let (at, bit) = TRUNCATED;
         bytes[at] |= bit;
@@ -105,6 +108,7 @@ impl MessageWriter<'_> {
                 return (whole, true);
             }
         }
+
         // Binary search: `fits` answers fit, `too_many` do not.
         let mut fits = 0;
         let mut too_many = count_max;
@@ -119,6 +123,7 @@ impl MessageWriter<'_> {
         if let Some(best) = best {
             return (best, false);
         }
+
         // Clients can ask for the additional records of the only answer.
         if let Some(first) = self.write(count_max.min(1), Extent::WithoutAdditionals) {
             return (first, count_max <= 1);
@@ -134,6 +139,7 @@ impl MessageWriter<'_> {
         metadata.recursion_available = !self.settings.recursors.servers.is_empty();
         metadata.authentic_data = self.reply.authentic;
         metadata.response_code = *code;
+
         let shown = |(number, record): &&(usize, Record)| {
             let wanted = match extent {
                 Extent::All => true,
@@ -143,6 +149,7 @@ impl MessageWriter<'_> {
             *number < answers.max(1) && wanted
         };
         let mut authorities = authorities.iter().filter(|_| extent != Extent::OnlyAnswers);
+
         let mut bytes = Vec::with_capacity(PLAIN_LEN_MAX);
         let mut encoder = BinEncoder::new(&mut bytes);
         if self.settings.disable_compression {
@@ -158,6 +165,7 @@ impl MessageWriter<'_> {
             None,
             &mut encoder,
         );
+
         match written {
             // At 65,535 bytes, the encoder sets TC and leaves a part of the next record in the buffer.
             Ok(header) => {

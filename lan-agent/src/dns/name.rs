@@ -96,6 +96,7 @@ pub(super) fn parse<'a>(
             parse_in_zone(&labels[..own], kind).unwrap_or(ZoneQuestion::Invalid),
         );
     }
+
     match parse_reverse_name(&labels) {
         Some(addr) if matches!(kind, RecordType::PTR | RecordType::ANY) => {
             ParsedName::Reverse(addr)
@@ -142,6 +143,7 @@ fn parse_in_zone(labels: &[&[u8]], kind: RecordType) -> Option<ZoneQuestion> {
         NameKind::of(label).is_some() || (kind == RecordType::SRV && label.starts_with(b"_"))
     });
     let Some(found) = found else { return datacenter(labels).map(ZoneQuestion::Parent) };
+
     let name_kind = NameKind::of(labels[found]);
     let (before, after) = match name_kind {
         Some(_) => (&labels[..found], &labels[found + 1..]),
@@ -149,6 +151,7 @@ fn parse_in_zone(labels: &[&[u8]], kind: RecordType) -> Option<ZoneQuestion> {
         None => (&labels[..=found], &labels[found + 1..]),
     };
     let name_kind = name_kind.unwrap_or(NameKind::Service(ServiceScope::Instances));
+
     let (port, after) = match (&name_kind, after) {
         (NameKind::Service(ServiceScope::Instances), [port, word, after @ ..]) if is_port(word) => {
             (Some(*port), after)
@@ -159,6 +162,7 @@ fn parse_in_zone(labels: &[&[u8]], kind: RecordType) -> Option<ZoneQuestion> {
     if before.is_empty() {
         return Some(ZoneQuestion::Parent(dc));
     }
+
     match name_kind {
         NameKind::Node => Some(ZoneQuestion::Node(join_labels(before)?, dc)),
         NameKind::Service(scope) => service(before, port, scope, dc).map(ZoneQuestion::Service),

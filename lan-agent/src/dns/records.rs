@@ -185,12 +185,14 @@ impl DnsInstance {
             CheckStatus::Warning => service.weights.warning,
             CheckStatus::Critical => return None,
         };
+
         let tagged = |tag| service.tagged_addresses.get(tag).map(|at| &at.address);
-        let at = || HostAddresses::new(&service.address, tagged("lan_ipv4"), tagged("lan_ipv6"));
+        let addresses =
+            || HostAddresses::new(&service.address, tagged("lan_ipv4"), tagged("lan_ipv6"));
         Some(Self {
             node: DnsNode::new(&row.node),
             dc: row.dc.clone(),
-            own_addresses: (!service.address.is_empty()).then(at),
+            own_addresses: (!service.address.is_empty()).then(addresses),
             port: service.port,
             named_ports: service.ports.clone(),
             weight,

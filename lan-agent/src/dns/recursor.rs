@@ -165,6 +165,7 @@ impl RecursorClient {
             servers.shuffle(&mut random);
         }
         self.unresponsive.lock().sort_last(&mut servers, Instant::now());
+
         for server in servers.into_iter().take(ATTEMPTS_MAX) {
             let message = question.message(random.random());
             let response = timeout(recursors.timeout, ask(server, &message)).await;
@@ -181,6 +182,7 @@ impl RecursorClient {
                     continue;
                 }
             };
+
             let reply = DnsReply::from_recursor(answer);
             if matches!(reply.code, ResponseCode::NoError | ResponseCode::NXDomain) {
                 self.cache.lock().put(question, &reply, Instant::now());

@@ -42,18 +42,22 @@ impl DnsRequest {
 /// Parses a message.
 pub(super) fn parse(bytes: &[u8]) -> IncomingMessage {
     let Some(header) = bytes.first_chunk::<HEADER_LEN>() else { return IncomingMessage::Ignored };
+    // The bit QR marks a response (RFC 1035, section 4.1.1).
     if header[2] & 0x80 != 0 {
         return IncomingMessage::Ignored;
     }
     if OpCode::from_u8(header[2] >> 3 & 0x0f) != OpCode::Query {
         return IncomingMessage::Malformed(header_only(header, ResponseCode::NotImp));
     }
+
+    // The header counts questions, answers, authorities and additional records, in this order.
     let count = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
     let plausible = count(4) == 1 && count(6) == 0 && count(8) == 0 && count(10) <= ADDITIONALS_MAX;
     let broken = || IncomingMessage::Malformed(header_only(header, ResponseCode::FormErr));
     if !plausible {
         return broken();
     }
+
     let Ok(mut message) = Message::from_vec(bytes) else { return broken() };
     let Some(query) = message.queries.pop() else { return broken() };
     let Message { metadata, edns, .. } = message;

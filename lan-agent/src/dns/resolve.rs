@@ -124,6 +124,7 @@ impl DnsResolver {
         if matches!(query.query_type, RecordType::AXFR | RecordType::IXFR) {
             return DnsReply::code(ResponseCode::NotImp);
         }
+
         let mut reply = self.resolve_name(query, cx).await;
         let follows =
             matches!(query.query_type, RecordType::A | RecordType::AAAA | RecordType::ANY);
@@ -155,6 +156,7 @@ impl DnsResolver {
             ) => dc.as_ref(),
             _ => None,
         };
+
         let context = AnswerContext {
             query,
             zone,
@@ -169,10 +171,11 @@ impl DnsResolver {
             ParsedName::External => Ok(context.nxdomain()),
         };
         let reply = found.unwrap_or_else(|error| error_reply(&context, &error));
-        let recursors = !settings.recursors.servers.is_empty();
+
+        let has_recursors = !settings.recursors.servers.is_empty();
         match parsed {
             // The catalog only knows few addresses.
-            ParsedName::Reverse(_) if reply.answers.is_empty() && recursors => {
+            ParsedName::Reverse(_) if reply.answers.is_empty() && has_recursors => {
                 self.ask_recursors(query, cx).await
             }
             _ => reply,
@@ -213,6 +216,7 @@ impl DnsResolver {
             let found = self.instances(context, &self.server_question(None)).await?;
             return Ok(context.zone(instances(&found), &mut self.new_random()));
         }
+
         match question {
             ZoneQuestion::Node(name, dc) => {
                 let lookup = lookup(LookupSubject::Node(name.clone()), Selection::default());

@@ -113,6 +113,7 @@ pub(super) async fn run(resolver: Arc<DnsResolver>, sockets: Vec<DnsSockets>) {
         per_client_max: connections_max.div_ceil(2),
         stop,
     });
+
     let tasks = TaskTracker::new();
     for DnsSockets { udp, tcp } in sockets {
         for socket in udp {
@@ -164,9 +165,11 @@ impl DnsServer {
             }
             IncomingMessage::Ignored => return self.metrics.malformed.increment(1),
         };
+
         if let Some(edns) = &mut request.edns {
             edns.set_max_payload(edns.max_payload().min(from.payload_max()));
         }
+
         let busy = request.header_only(ResponseCode::ServFail);
         let mut answer = Box::pin(self.clone().answer(request, Transport::Udp, from.addr.ip()));
         match (&mut answer).now_or_never() {
@@ -221,6 +224,7 @@ impl DnsServer {
                         debug!(%from, "DNS connection rejected: too many connections");
                         continue;
                     };
+
                     let server = self.clone();
                     let confirmation = permit.confirmation();
                     tasks.spawn(permit.run(async move {
@@ -261,6 +265,7 @@ impl DnsServer {
         let mut send =
             |bytes| answers.send(SerialMessage::new(bytes, from)).map_err(io::Error::other);
         let mut in_progress = FuturesUnordered::new();
+
         loop {
             let question = tokio::select! {
                 biased;
@@ -278,6 +283,7 @@ impl DnsServer {
                 }
                 continue;
             };
+
             let parsed = request::parse(question.bytes());
             if !matches!(parsed, IncomingMessage::Question(_)) {
                 self.metrics.malformed.increment(1);

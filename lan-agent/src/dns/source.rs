@@ -71,6 +71,7 @@ impl RecordSource {
                 ))
             })?),
         };
+
         let began = Instant::now();
         let query = |consistency| {
             let request = LookupRequest {
@@ -87,6 +88,7 @@ impl RecordSource {
             let late = |_| RpcError::Deadline("the answer did not arrive in time".to_owned());
             async move { Ok::<_, RpcError>(found.await.map_err(late)??.answer) }
         };
+
         let consistency =
             if settings.allow_stale { Consistency::Stale } else { Consistency::Default };
         let mut answer = query(consistency).await?;

@@ -35,6 +35,8 @@ pub(super) fn remove(agent: &Agent, key: &CacheKey, read: SourceAnswer) -> Prune
     };
     let is_local =
         key.dc.is_none() && !answer.meta.is_served_by_other_datacenter(&agent.config.me.dc);
+
+    // `None` if the answer is used as it is.
     let pruned = (is_local && !is_confirmed).then(|| {
         let failures = agent.cache.known_failures();
         match &read {
@@ -44,13 +46,18 @@ pub(super) fn remove(agent: &Agent, key: &CacheKey, read: SourceAnswer) -> Prune
     });
     let have_all_failed =
         pruned.as_ref().is_some_and(|pruned| prune::has_removed_all(answer, pruned, &key.lookup));
-    let found = match read {
+
+    let corrected = match read {
         SourceAnswer::Servers(answer) => {
             LookupAnswer { answer: pruned.unwrap_or(answer), age: None }
         }
         SourceAnswer::Cache(_, cached) => cached.into_hit(pruned),
     };
-    if have_all_failed { PrunedAnswer::AllFailed(found) } else { PrunedAnswer::Usable(found) }
+    if have_all_failed {
+        PrunedAnswer::AllFailed(corrected)
+    } else {
+        PrunedAnswer::Usable(corrected)
+    }
 }
 
 /// Looks up the instances that replace the `failed` ones. Fails if neither a server nor the cache knows them.
@@ -68,11 +75,14 @@ pub(super) async fn look_up_standby(
         // The client has asked for the standby instances, and nothing replaces them.
         return Ok(failed);
     }
+
     lookup.selection.target.standby = true;
+    // Only a stale read can succeed without a leader.
     let request = LookupRequest { consistency: Consistency::Stale, blocking: None, ..request };
     let read = sources::servers_first(agent, &request).await?;
     let (PrunedAnswer::Usable(mut standby) | PrunedAnswer::AllFailed(mut standby)) =
         remove(agent, &request.key, read);
+
     // The client's next blocking query repeats the original lookup, so it needs the index of that lookup.
     standby.answer.meta.index = failed.answer.meta.index;
     Ok(standby)

@@ -152,6 +152,7 @@ impl DockerClient {
             (CONNECTION, HeaderValue::from_static("close")),
             (CONTENT_TYPE, HeaderValue::from_static("application/json")),
         ]);
+
         let failed = |at: String, reason: String| DockerError::Connect { at, reason };
         match &self.host {
             DockerHost::Invalid(host) => Err(DockerError::InvalidHost(host.clone())),

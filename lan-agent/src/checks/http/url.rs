@@ -59,6 +59,7 @@ impl Url {
             "https" => Scheme::Https,
             _ => return Err(no_url()),
         };
+
         let rest = rest.split('#').next().unwrap_or_default();
         let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let (user, authority) = match authority.rsplit_once('@') {
@@ -66,6 +67,7 @@ impl Url {
             None => (None, authority),
         };
         let target = parse_authority(authority, scheme.port()).ok_or_else(no_url)?;
+
         let slash = if path.starts_with('/') { "" } else { "/" };
         let path = percent_encode(&format!("{slash}{path}"));
         Ok(Self { scheme, user, authority: authority.to_owned(), target, path })
@@ -84,6 +86,7 @@ impl Url {
         if reference.starts_with("//") {
             return Self::parse(&format!("{scheme}:{reference}"));
         }
+
         let own_path = self.path.split('?').next().unwrap_or_default();
         let path = match reference.chars().next() {
             Some('/') => reference.to_owned(),
@@ -94,6 +97,7 @@ impl Url {
                 format!("{directory}{reference}")
             }
         };
+
         let path = path.split('#').next().unwrap_or_default();
         let path = percent_encode(&remove_dot_segments(path));
         Ok(Self { path, ..self.clone() })

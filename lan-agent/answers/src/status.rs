@@ -337,7 +337,7 @@ impl FederationStatus {
     }
 }
 
-/// Tells whether the text of a failed connection says that one side rejects the certificate of the other.
+/// Tells whether the error message of a connection says that one side rejects the certificate of the other.
 pub fn is_certificate_error(text: &str) -> bool {
     CERTIFICATE_ERRORS.into_iter().any(|error| text.contains(error))
 }

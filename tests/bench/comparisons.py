@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from tables import PrintedTable, Row, Table
 
-DEFAULT = ("kv", "acl", "locks")
+DEFAULT = ("kv",)
 
 # The tables in docs/reference/measurements.md. The others are only printed and saved.
 PUBLISHED = (
@@ -56,19 +56,19 @@ def scenarios(script: str, systems: str, names: str, only_loads: Iterable[str] =
     return Step(script, arguments, takes_flags=True)
 
 
-def both(metric: str, variant: str = "") -> Row:
+def both(metric: str) -> Row:
     """Returns the cells for Consul, Causeway and their ratio."""
-    consul, causeway = f"consul{variant}:{metric}", f"candidate{variant}:{metric}"
+    consul, causeway = f"consul:{metric}", f"candidate:{metric}"
     return f"<{consul}>", f"<{causeway}>", f"<{causeway} / {consul}>"
 
 
-def loads(block: str, patterns: str, variant: str = "") -> Table:
+def loads(block: str, patterns: str) -> Table:
     """Returns a table with the rate, the latency and the CPU time of load tests."""
     header = ("load", "Consul, requests/s", "Causeway, requests/s", "ratio", "Consul, ms", "Causeway, ms", "CPU ratio")
     rows = []
     for name in patterns.split():
-        latencies = both(f"{name}.p99_ms", variant)[:2]
-        rows.append((f"`{name}`", *both(f"{name}.rps", variant), *latencies, both(f"{name}.cpu_us", variant)[2]))
+        latencies = both(f"{name}.p99_ms")[:2]
+        rows.append((f"`{name}`", *both(f"{name}.rps"), *latencies, both(f"{name}.cpu_us")[2]))
     return Table(block, header, rows)
 
 
@@ -85,11 +85,6 @@ def spread(metric: str) -> str:
 def unreachable(label: str, kind: str) -> list[Row]:
     counts = [f"<{it}:cut_off.{kind}.answered>, <{it}:cut_off.{kind}.failed>" for it in ("consul", "candidate")]
     return [(f"{label}: succeeded, failed", *counts), (f"{label}: slowest, s", *both(f"cut_off.{kind}.longest")[:2])]
-
-
-def gateway(load: str, metric: str) -> Row:
-    direct, behind = (f"gatewayed:gateway.{load}.{dc}.*.{metric}" for dc in ("dc2", "dc3"))
-    return f"<{direct}>", f"<{behind}>", f"<{behind} / {direct}>"
 
 
 OVERVIEW_LOADS = {
@@ -136,45 +131,6 @@ SERVICE_LOADS = loads(
     " health.1000.leader.c16 health.1000.client.c16 dns.#.client.q64",
 )
 
-TOKEN_CHECK = Table(
-    "acl-token-check",
-    ("measurement", "Causeway"),
-    [("token check, % of the instructions of a read", "<candidate:acl_reads.token_check>")],
-)
-
-HTTP_READS = Table(
-    "reads-http",
-    ("server", "1 connection, requests/s", "CPU µs", "64 connections, requests/s", "CPU µs"),
-    [
-        (label, *(f"<candidate:reads.{name}.{it}>" for it in ("c1.rps", "c1.cpu_us", "c64.rps", "c64.cpu_us")))
-        for name, label in (
-            ("nginx", "nginx"),
-            ("smallest", "smallest server with the library"),
-            ("causeway", "Causeway"),
-        )
-    ],
-)
-
-DNS_READS = Table(
-    "reads-dns",
-    ("server", "queries/s", "CPU µs", "ratio to dnsmasq's queries/s"),
-    [
-        (
-            label,
-            f"<candidate:dns_reads.{name}.q64.rps>",
-            f"<candidate:dns_reads.{name}.q64.cpu_us>",
-            f"<candidate:dns_reads.{name}.q64.rps / candidate:dns_reads.dnsmasq.q64.rps>",
-        )
-        for name, label in (
-            ("dnsmasq", "dnsmasq"),
-            ("smallest_hickory", "smallest server with the UDP loop of hickory-server"),
-            ("smallest_agent", "smallest server with the UDP loop of the agent"),
-            ("follower", "follower"),
-            ("client", "client agent"),
-        )
-    ],
-)
-
 SNAPSHOTS = Table(
     "snapshots",
     ("measurement", "keys", "Consul", "Causeway", "ratio"),
@@ -191,7 +147,7 @@ SNAPSHOTS = Table(
     ],
 )
 
-SERVICES = values("services-other", "service_watch.#", "idle_checks.#", "cached_services.#", "catalog.#")
+SERVICE_WATCHES = values("services-watches", "service_watch.#")
 
 UNREACHABLE = Table(
     "services-unreachable",
@@ -227,21 +183,6 @@ REMOTE_LATENCY = Table(
     "federation-latency",
     ("WAN RTT", "default consistency, median, ms", "age of the mirror, median / worst, ms"),
     [("# ms", "<relayed:rtt#.fresh.follower.dc2.c1.p50_ms>", spread("rtt#.mirror_age"))],
-)
-
-TRAFFIC = Table(
-    "federation-traffic",
-    ("measurement", "value"),
-    [
-        ("idle: sent per server, kB/s", "<relayed:traffic.idle.sent_by_a_server>"),
-        ("idle: sent per server, packets/s", "<relayed:traffic.idle.packets_of_a_server>"),
-        ("idle: dc2 to dc1, kB/s", "<relayed:traffic.idle.dc2_to_dc1>"),
-        ("registering 10,000 instances: dc2 to dc1, MB", "<relayed:traffic.loading_10000.dc2_to_dc1>"),
-        ("changing them: changes/s", "<relayed:traffic.changes>"),
-        ("changing them: dc2 to dc1, kB/s", "<relayed:traffic.changing.dc2_to_dc1>"),
-        ("from the acknowledgement until dc1 shows a change, median / worst, ms", spread("traffic.change_until_seen")),
-        ("memory of a server that mirrors these instances, MiB", "<relayed:traffic.rss_of_mirroring_*>"),
-    ],
 )
 
 LOSSES = Table(
@@ -313,18 +254,6 @@ MEMORY_AT_SCALE = Table(
     ],
 )
 
-POLICY_COST = Table(
-    "failover-policy",
-    ("request", *(f"{policy} policy, {unit}" for unit in ("requests/s", "CPU µs") for policy in ("without", "with"))),
-    [
-        (
-            label,
-            *(f"<relayed:{name}.{service}.c64.*.{it}>" for it in ("rps", "cpu_us") for service in ("plain", "ruled")),
-        )
-        for name, label in (("policy_cost", "default, at the leader"), ("policy_cost.stale", "`?stale`, at the leader"))
-    ],
-)
-
 DRAINS = Table(
     "failover-drains",
     ("measurement", "duration, s", "CPU, s", "failed lookups"),
@@ -338,16 +267,6 @@ DRAINS = Table(
             )
         ),
         ("`causeway federation ready dc2`", "<with-policy:drains.readiness.time>", "", ""),
-    ],
-)
-
-GATEWAY = Table(
-    "gateway",
-    ("request", "direct", "through a gateway", "ratio to direct"),
-    [
-        ("256 bytes, 1 connection, median ms", *gateway("small.c1", "p50_ms")),
-        ("256 bytes, 64 connections, requests/s", *gateway("small.c64", "rps")),
-        ("128 KiB, 8 connections, requests/s", *gateway("large.c8", "rps")),
     ],
 )
 
@@ -420,33 +339,6 @@ COMPARISONS = (
         tables=[KV_LOADS, STARTUP],
     ),
     Comparison(
-        name="acl",
-        description="reads with and without ACLs",
-        minutes=2,
-        programs=["consul", "valgrind", "wrk"],
-        steps=[scenarios("acl.py", "ConsulWithAcls CandidateWithAcls", "acl_reads")],
-        tables=[loads("acl-reads", "acl_reads.#"), TOKEN_CHECK],
-        settings={"ROUNDS": "1"},
-    ),
-    Comparison(
-        name="locks",
-        description="locks and sessions",
-        minutes=4,
-        programs=["consul", "wrk"],
-        steps=[scenarios("locks.py", "consul candidate", "handover sessions")],
-        tables=[values("locks", "handover.#.median", "renew.#.rps", "renew.#.cpu_us", "sessions.#")],
-        settings={"ROUNDS": "3", "SESSIONS": "100"},
-    ),
-    Comparison(
-        name="reads",
-        description="reads compared with nginx and the smallest server with the same HTTP library, DNS with dnsmasq",
-        minutes=1,
-        programs=["dnsmasq", "dnsperf", "nginx", "wrk"],
-        steps=[scenarios("reads.py", "candidate", "reads dns_reads")],
-        tables=[HTTP_READS, DNS_READS],
-        examples={"SMALLEST": "smallest_server", "SMALLEST_DNS": "smallest_dns_server"},
-    ),
-    Comparison(
         name="snapshots",
         description="backups and restores with 100,000 and a million keys",
         minutes=5,
@@ -457,22 +349,11 @@ COMPARISONS = (
     ),
     Comparison(
         name="services",
-        description="registrations, lookups, DNS, and agents without reachable servers",
-        minutes=5,
+        description="registrations, lookups, DNS, watches, and agents without reachable servers",
+        minutes=6,
         programs=["consul", "dnsperf", "wrk"],
-        steps=[scenarios("services.py", "candidate consul", "register health name_service cut_off")],
-        tables=[SERVICE_LOADS, UNREACHABLE],
-    ),
-    Comparison(
-        name="catalog",
-        description="watches of services, idle checks, caches, and large catalogs",
-        minutes=8,
-        programs=["consul", "dnsperf", "wrk"],
-        steps=[
-            scenarios("services.py", "candidate consul", "service_watch idle_checks cached_services catalog"),
-            scenarios("services.py", "ConsulCached CandidateCached", "name_service"),
-        ],
-        tables=[loads("services-cached-dns", "dns.#", variant="-cached"), SERVICES],
+        steps=[scenarios("services.py", "candidate consul", "register health name_service service_watch cut_off")],
+        tables=[SERVICE_LOADS, SERVICE_WATCHES, UNREACHABLE],
     ),
     Comparison(
         name="growth",
@@ -511,11 +392,11 @@ COMPARISONS = (
     ),
     Comparison(
         name="federation",
-        description="reads from mirrors, and their WAN traffic",
-        minutes=5,
+        description="reads from mirrors, and local reads while another datacenter is frozen",
+        minutes=3,
         programs=["dnsperf", "wrk"],
-        steps=[scenarios("federation.py", "Relayed", "remote_reads mirror_traffic crowd")],
-        tables=[REMOTE_READS, REMOTE_LATENCY, TRAFFIC, LOCAL_READS],
+        steps=[scenarios("federation.py", "Relayed", "remote_reads crowd")],
+        tables=[REMOTE_READS, REMOTE_LATENCY, LOCAL_READS],
         settings={"REPETITIONS": "1"},
     ),
     Comparison(
@@ -525,7 +406,7 @@ COMPARISONS = (
         programs=[],
         steps=[scenarios("federation.py", "Relayed", "losses"), scenarios("failover.py", "Relayed", "failovers")],
         tables=[LOSSES, FAILOVERS],
-        settings={"REPETITIONS": "1", "ROUNDS": "1", "HOWS": "cut"},
+        settings={"REPETITIONS": "1", "HOWS": "cut"},
         defaults={"REPETITIONS": "1"},
     ),
     Comparison(
@@ -539,57 +420,22 @@ COMPARISONS = (
     ),
     Comparison(
         name="failover",
-        description="the cost of failover policies, prepared queries and drains",
-        minutes=6,
-        programs=["consul", "wrk"],
-        steps=[
-            scenarios("failover.py", "Relayed", "policy_cost"),
-            scenarios("failover.py", "candidate consul", "prepared_queries"),
-            scenarios("failover.py", "WithPolicy", "drains"),
-        ],
-        tables=[POLICY_COST, loads("failover-prepared-queries", "prepared.#"), DRAINS],
-        settings={"REPETITIONS": "1", "ROUNDS": "1", "HOWS": "cut"},
-    ),
-    Comparison(
-        name="gateway",
-        description="requests through a gateway",
-        minutes=2,
-        programs=["wrk"],
-        steps=[scenarios("gateway.py", "Gatewayed", "gateway")],
-        tables=[GATEWAY],
-    ),
-    Comparison(
-        name="mesh",
-        description="the built-in proxy compared with Consul's and nginx, and how fast changes reach proxies",
-        minutes=3,
-        programs=["consul", "nginx", "wrk"],
-        steps=[Step("mesh.py", ["BINARY"])],
-        tables=[
-            PrintedTable("mesh-traffic", "through two proxies"),
-            PrintedTable("mesh-ratios", "Causeway's rate in % of"),
-            PrintedTable("mesh-memory", "resident memory of a proxy, MiB"),
-            PrintedTable("mesh-changes", "time until a change has arrived everywhere, ms"),
-        ],
-        settings={"ROUNDS": "1", "SECONDS": "1", "PROXIES": "10"},
+        description="the cost of a drain, and whether lookups fail during it",
+        minutes=4,
+        programs=[],
+        steps=[scenarios("failover.py", "WithPolicy", "drains")],
+        tables=[DRAINS],
+        settings={"HOWS": "cut"},
     ),
     Comparison(
         name="local-gateway",
         description="the local gateway compared with HAProxy and with a direct connection",
         minutes=1,
         programs=["haproxy", "nginx", "wrk"],
-        steps=[Step("mesh.py", ["BINARY", "local-gateway"])],
+        steps=[Step("mesh.py", ["BINARY"])],
         tables=[PrintedTable("local-gateway", "requests to nginx")],
-        settings={"ROUNDS": "1", "SECONDS": "1", "PROXIES": "10"},
+        settings={"ROUNDS": "1", "SECONDS": "1"},
         defaults={"SECONDS": "1"},
-    ),
-    Comparison(
-        name="envoy",
-        description="how fast changes reach 1,000 simulated instances of Envoy",
-        minutes=3,
-        programs=["consul"],
-        steps=[Step("envoy.py", ["BINARY"])],
-        tables=[PrintedTable("envoy", "proxies at one server")],
-        settings={"PROXIES": "10"},
     ),
     Comparison(
         name="endurance",

@@ -1,10 +1,9 @@
 #!/usr/bin/env python3
-"""Measures failover: lookups with and without a policy, prepared queries, the time from the loss of a datacenter to the
-first answer from another one, and the drain of a datacenter with 5,000 services.
+"""Measures failover: the time from the loss of a datacenter to the first answer from another one, and the drain of a
+datacenter with 5,000 services.
 
-    tests/bench/failover.py --system tests/bench/failover.py:Relayed --only policy_cost
+    tests/bench/failover.py --system tests/bench/failover.py:Relayed --only failovers
     REPETITIONS=20 ... --only failovers                     HOWS="kill cut" selects the faults
-    ... --system candidate --system consul --only prepared_queries
     ... --system tests/bench/failover.py:WithPolicy --only drains
 
 Takes the options of the harness.
@@ -18,16 +17,15 @@ import time
 
 import federation as wan
 from harness import peers
-from harness.clients import Conn, dns, get, put
+from harness.clients import dns, get, put
 from harness.cluster import Cluster, until
-from harness.load import percentile, pump, wrk
+from harness.load import percentile, pump
 from harness.machine import Window
 from harness.settings import sized
 from harness.systems import Candidate
 
 Relayed, REPETITIONS = wan.Relayed, wan.REPETITIONS
 
-ROUNDS = int(os.environ.get("ROUNDS", "3"))
 HOWS = os.environ.get("HOWS", "kill freeze cut").split()
 WEB = "/v1/health/service/web?passing"
 # Of the lines on which a datacenter fails, in seconds.
@@ -47,33 +45,6 @@ def instance(service, number):
 def resolver(service, dcs):
     body = {"Kind": "service-resolver", "Name": service, "Failover": {"*": {"Datacenters": dcs, "HoldDown": "1s"}}}
     return json.dumps(body).encode()
-
-
-def policy_cost(f):
-    """Looks up a service with a failover policy and one without, alternately. Both have local instances."""
-    leader = f.addr("leader")
-    for service in ("plain", "ruled"):
-        pump(leader, (instance(service, number) for number in range(10)))
-    assert put(leader, "/v1/config", resolver("ruled", ["dc2"])).ok
-    until(lambda: get(leader, "/v1/health/service/ruled?passing").headers.get("x-causeway-served-dc"), 30, 0.1, "the policy to apply")
-    for mode in ("", "&stale"):
-        for turn in range(ROUNDS):
-            for service in ("plain", "ruled"):
-                path = f"/v1/health/service/{service}?passing{mode}"
-                f.load(f"policy_cost{'.stale' if mode else ''}.{service}.c64.{turn}", wrk, leader, path, 64)
-
-
-def prepared_queries(f):
-    """Runs a prepared query with 10 results at the leader, and with `stale` at a follower."""
-    leader, follower = f.addr("leader"), f.addr("follower")
-    pump(leader, (instance("web", number) for number in range(10)))
-    query = json.dumps({"Name": "web-query", "Service": {"Service": "web", "OnlyPassing": True}}).encode()
-    assert Conn(leader, 30).request("POST", "/v1/query", query).ok
-    path = "/v1/query/web-query/execute"
-    until(lambda: get(follower, path + "?stale").ok, 30, 0.1, "the query to be replicated")
-    for clients in (1, 64):
-        f.load(f"prepared.leader.c{clients}", wrk, leader, path, clients)
-        f.load(f"prepared.stale.follower.c{clients}", wrk, follower, path + "?stale", clients)
 
 
 class LookupLoop(threading.Thread):
@@ -195,7 +166,7 @@ def drains(f):
     measure("at_once", lambda: all(served_by(path) == "dc1" for path in paths))
 
 
-for scenario in (policy_cost, prepared_queries, failovers, drains):
+for scenario in (failovers, drains):
     peers.SCENARIOS[scenario.__name__] = scenario
     peers.EXTRA.add(scenario.__name__)
 

@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""Measures federation: reads from other datacenters at several latencies, WAN traffic of mirrors, detection of a lost
+"""Measures federation: reads from other datacenters at several latencies, detection of a lost
 datacenter, and the effect of a frozen datacenter on local requests.
 
     tests/bench/federation.py --system tests/bench/federation.py:Relayed \\
-        --only remote_reads --only mirror_traffic --only crowd
+        --only remote_reads --only crowd
     REPETITIONS=20 ... --only losses
 
-Takes the options of the harness. `Relayed` is Causeway with a relay between the datacenters that delays, drops and
-counts packets. Scenarios that need it fail with an error if it is missing.
+Takes the options of the harness. `Relayed` is Causeway with a relay between the datacenters that delays and drops
+packets. Scenarios that need it fail with an error if it is missing.
 """
 
 import asyncio
@@ -16,14 +16,12 @@ import signal
 import socket
 import threading
 import time
-from collections import Counter
 
 from harness import peers
-from harness.clients import Conn, get, put
+from harness.clients import get, put
 from harness.cluster import Cluster, until
-from harness.federation import registration
 from harness.load import dnsperf, percentile, wrk
-from harness.machine import Window, memory
+from harness.machine import Window
 from harness.settings import sized
 from harness.systems import Candidate
 
@@ -37,8 +35,6 @@ class Relay:
     def __init__(self):
         self.delay = 0.0
         self.isolated = None  # a datacenter whose packets are dropped
-        self.bytes = Counter()  # by (source datacenter, target datacenter)
-        self.packets = Counter()
         self.sockets = {}  # address of a server: (its socket at the relay, its datacenter)
         self.loop = asyncio.new_event_loop()
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
@@ -70,8 +66,6 @@ class Relay:
             route = dc, self.sockets[target][1]
             if self.isolated in route and route[0] != route[1]:
                 continue
-            self.bytes[route] += len(data) + 28
-            self.packets[route] += 1
             if self.delay:
                 self.loop.call_later(self.delay, self.send, source, data, target)
             else:
@@ -127,62 +121,6 @@ def remote_reads(f):
         f.results.add(f"rtt{rtt}.mirror_age.p50", percentile(ages, 50), "ms")
         f.results.add(f"rtt{rtt}.mirror_age.worst", max(ages), "ms")
     relay.delay = 0.0
-
-
-def mirror_traffic(f):
-    """Measures WAN traffic without changes, and with 10,000 instances and 100 changes per second."""
-    relay, servers = require_relay(), len(f.cluster.servers("dc1"))
-    seconds, count = sized(20, 1), sized(10_000, 100)
-
-    def measure(name, work=lambda: time.sleep(seconds)):
-        relay.bytes.clear(), relay.packets.clear()
-        began = time.monotonic()
-        with Window(f.cluster.pids) as w:
-            work()
-        took = time.monotonic() - began
-        for (source, to), total in sorted(relay.bytes.items()):
-            f.results.add(f"{name}.{source}_to_{to}", total / took / 1e3, "kB/s", w.foreign)
-        total, packets = sum(relay.bytes.values()), sum(relay.packets.values())
-        f.results.add(f"{name}.sent_by_a_server", total / took / 1e3 / (2 * servers), "kB/s", w.foreign)
-        f.results.add(f"{name}.packets_of_a_server", packets / took / (2 * servers), "packets/s", w.foreign)
-
-    time.sleep(sized(35, 0))  # wait until the traffic of joining ends
-    measure("traffic.idle")
-    leader, far = f.cluster.leader("dc2").http, f.addr("follower")
-    relay.bytes.clear()
-    f.need_instances("dc2", "big", count)
-    path = "/v1/health/service/big?dc=dc2&stale"
-    until(lambda: get(far, path, 30).body.count(b'big-node-%d"' % (count - 1)) > 0, 60, 0.5, "the mirror to be complete")
-    f.results.add("traffic.loading_10000.dc2_to_dc1", relay.bytes[("dc2", "dc1")] / 1e6, "MB")
-    lags, stop = [], time.monotonic() + seconds
-
-    def change():
-        conn, number = Conn(leader, 30), 0
-        while time.monotonic() < stop:
-            due = time.monotonic() + 0.01
-            method, url, body = registration("big", number % count)
-            body = body.replace(b'"passing"', b'"warning"' if number // count % 2 == 0 else b'"passing"')
-            assert conn.request(method, url, body).ok
-            number += 1
-            time.sleep(max(0.0, due - time.monotonic()))
-        f.results.add("traffic.changes", number / seconds, "changes/s")
-
-    measure("traffic.changing", change)
-    for number in range(20):
-        key = f"lag-{number}"
-        index = get(far, "/v1/catalog/services?dc=dc2&stale").headers["x-consul-index"]
-        conn = Conn(far, 30)
-        conn.send("GET", f"/v1/catalog/services?dc=dc2&stale&index={index}&wait=20s")
-        assert put(leader, "/v1/catalog/register", registration(key, 0)[2]).ok
-        acknowledged = time.monotonic()
-        assert key.encode() in conn.receive().body
-        lags.append((time.monotonic() - acknowledged) * 1e3)
-        conn.close()
-    f.results.add("traffic.change_until_seen.p50", percentile(lags, 50), "ms")
-    f.results.add("traffic.change_until_seen.worst", max(lags), "ms")
-    for role in ("leader", "follower"):
-        node = getattr(f.cluster, role)("dc1")
-        f.results.add(f"traffic.rss_of_mirroring_{role}", memory(node.pid)[0] / 2**20, "MiB")
 
 
 class Prober(threading.Thread):
@@ -320,7 +258,7 @@ def send_crowd_requests(addr, stopping):
     asyncio.run(run_all())
 
 
-for scenario in (remote_reads, mirror_traffic, crowd, losses):
+for scenario in (remote_reads, crowd, losses):
     peers.SCENARIOS[scenario.__name__] = scenario
     peers.EXTRA.add(scenario.__name__)
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Fetches Consul 1.8.7 and the other programs that the benchmarks need.
 #
-#     tests/bench/get_peers.sh [consul|dnsmasq|dnsperf|haproxy|nginx|valgrind|wrk]...      default: all
+#     tests/bench/get_peers.sh [consul|dnsperf|haproxy|nginx|wrk]...      default: all
 #
 # The Debian packages are unpacked into $PEERS/NAME (default: target/peers), and $PEERS/bin has a command for each
 # program. Nothing is installed, so this needs no root and starts no service. Programs that are there are skipped.
@@ -76,7 +76,7 @@ wrap() { # NAME PATH
 #!/bin/sh
 home=\$(cd "\$(dirname "\$0")/../$1" && pwd)
 export LD_LIBRARY_PATH="\$home/usr/lib/$(uname -m)-linux-gnu:\$home/lib/$(uname -m)-linux-gnu"
-export PATH="\$home/usr/bin:\$PATH" VALGRIND_LIB="\$home/usr/libexec/valgrind"
+export PATH="\$home/usr/bin:\$PATH"
 exec "\$home/$2" "\$@"
 END
   chmod +x "$command"
@@ -98,16 +98,14 @@ fetch() { # NAME PACKAGES PATH...
   echo "$packages" >"$PEERS/$name/.packages"
 }
 
-[ $# -gt 0 ] || set -- consul dnsmasq dnsperf haproxy nginx valgrind wrk
+[ $# -gt 0 ] || set -- consul dnsperf haproxy nginx wrk
 for name; do
   case $name in
   consul) fetch consul "$CONSUL_SHA256" usr/bin/consul ;;
-  dnsmasq) fetch dnsmasq dnsmasq-base usr/sbin/dnsmasq ;;
   dnsperf) fetch dnsperf dnsperf usr/bin/dnsperf ;;
   haproxy) fetch haproxy haproxy usr/sbin/haproxy ;;
-  nginx) fetch nginx "nginx libnginx-mod-stream" usr/sbin/nginx ;;
-  valgrind) fetch valgrind valgrind usr/bin/valgrind usr/bin/callgrind_control usr/bin/callgrind_annotate ;;
+  nginx) fetch nginx nginx usr/sbin/nginx ;;
   wrk) fetch wrk wrk usr/bin/wrk ;;
-  *) fail "unknown program $name: use consul, dnsmasq, dnsperf, haproxy, nginx, valgrind or wrk" ;;
+  *) fail "unknown program $name: use consul, dnsperf, haproxy, nginx or wrk" ;;
   esac
 done

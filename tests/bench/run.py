@@ -2,7 +2,7 @@
 """Runs comparisons, and writes their tables to docs/reference/measurements.md. `make bench` calls it.
 
     tests/bench/run.py --only list
-    tests/bench/run.py --only kv,locks -- --seconds 10
+    tests/bench/run.py --only kv,services -- --seconds 10
     tests/bench/run.py --only published --runs 3
 
 Options after `--` go to the scripts that use the harness (tests/bench/kv.py --help). The raw results are saved in

@@ -1,46 +1,22 @@
 #!/usr/bin/env python3
-"""Scenarios for services, in addition to those of the harness: blocking queries, agents with many checks or a large
-cache, catalogs of 100,000 instances, DNS from the cache, and agents without reachable servers.
+"""Scenarios for services, in addition to those of the harness: blocking queries, and agents without reachable servers.
 
-    tests/bench/services.py --system consul --system candidate \\
-        --only service_watch --only idle_checks --only cut_off --only cached_services --only catalog
+    tests/bench/services.py --system consul --system candidate --only service_watch --only cut_off
 
-Takes the options of the harness. The systems `tests/bench/services.py:ConsulCached` and
-`...:CandidateCached` enable `dns_config.use_cache`, for the scenario `name_service` of the harness.
+Takes the options of the harness.
 """
 
 import json
 import signal
 import threading
 import time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from harness import peers
-from harness.clients import Conn, Watchers, dns, get, put
-from harness.cluster import Cluster, until
+from harness.clients import Conn, Watchers, dns, get
 from harness.federation import registration
-from harness.load import percentile, pump
-from harness.machine import Window, memory
+from harness.load import percentile
+from harness.machine import Window
 from harness.settings import sized
-from harness.systems import Candidate, Consul
-
-MIB = 2**20
-
-
-class ConsulCached(Consul):
-    """Consul with DNS answers from the agent's cache."""
-
-    name = "consul-cached"
-
-    def config(self, node, peers, remotes):
-        return super().config(node, peers, remotes) | {"dns_config": {"use_cache": True}}
-
-
-class CandidateCached(ConsulCached):
-    """Causeway with DNS answers from the agent's cache even if servers are reachable."""
-
-    name = "candidate-cached"
-    binary = Candidate.binary
 
 
 class ServiceWatchers(Watchers):
@@ -86,63 +62,6 @@ def service_watch(f):
         f.results.add(f"{name}.median_watcher", percentile(medians, 50), "ms", w.foreign)
         f.results.add(f"{name}.last_watcher", percentile(lasts, 50), "ms", w.foreign)
         f.results.add(f"{name}.cpu_of_a_wake", w.own * 1e3 / sized(6, 2), "ms", w.foreign)
-
-
-class HealthEndpoint(BaseHTTPRequestHandler):
-    def do_GET(self):
-        self.send_response(200)
-        self.send_header("Content-Length", "2")
-        self.end_headers()
-        self.wfile.write(b"ok")
-
-    def log_message(self, *_):
-        pass
-
-
-def idle_checks(f):
-    """Measures an idle client agent with 100 HTTP checks that run every ten seconds."""
-    client = f.cluster.client("dc1")
-    server = ThreadingHTTPServer(("127.0.98.1", 0), HealthEndpoint)
-    threading.Thread(target=server.serve_forever, daemon=True).start()
-    url = f"http://127.0.98.1:{server.server_address[1]}/"
-    for number in range(100):
-        check = {"Name": f"check-{number}", "HTTP": url, "Interval": "10s", "Timeout": "1s"}
-        reply = put(client.http, "/v1/agent/check/register", json.dumps(check).encode())
-        assert reply.ok, reply.text
-    passing = lambda: sum(it["Status"] == "passing" for it in get(client.http, "/v1/agent/checks").json().values())
-    until(lambda: passing() >= 100, 40, 0.5, "all checks pass")
-    time.sleep(sized(5, 0))
-    f.meter.wait_quiet(f.cluster.pids)
-    with Window([client.pid]) as w:
-        time.sleep(sized(20, 1))
-    f.results.add("idle_checks.client.cpu", 100 * w.own / w.seconds, "% of a core")
-    f.results.add("idle_checks.client.rss", memory(client.pid)[0] / MIB, "MiB")
-    server.shutdown()
-
-
-def cached_services(f):
-    """Measures a client agent with 10,000 services in its cache."""
-    client, leader, count = f.cluster.client("dc1"), f.cluster.leader("dc1"), sized(10_000, 100)
-    one = lambda number: json.dumps({
-        "Node": f"node-{number % 100}", "Address": f"10.1.0.{number % 100}",
-        "Service": {"ID": f"kept-{number}", "Service": f"kept-{number}", "Port": 8080, "Tags": ["v1"]},
-    }).encode()
-    pump(leader.http, (("PUT", "/v1/catalog/register", one(number)) for number in range(count)))
-    before = memory(client.pid)[1]
-    with Window(f.cluster.pids) as w:
-        began = time.monotonic()
-        asks = (("GET", f"/v1/health/service/kept-{number}?cached", b"") for number in range(count))
-        pump(client.http, asks, 8)
-    f.results.add("cached_services.10000_cold.seconds", time.monotonic() - began, "s", w.foreign)
-    time.sleep(sized(5, 0))
-    f.results.add("cached_services.10000.memory", (memory(client.pid)[1] - before) / MIB, "MiB")
-    with Window([client.pid]) as w:
-        time.sleep(sized(10, 1))
-    f.results.add("cached_services.10000.idle_cpu", 100 * w.own / w.seconds, "% of a core")
-    leaders = Window([leader.pid])
-    with leaders:
-        time.sleep(sized(10, 1))
-    f.results.add("cached_services.10000.idle_cpu_of_leader", 100 * leaders.own / leaders.seconds, "% of a core")
 
 
 class Requester(threading.Thread):
@@ -207,36 +126,7 @@ def cut_off(f):
     f.results.add("cut_off.until_return_known", min(recovered, default=resumed + 10) - resumed, "s")
 
 
-def catalog(f):
-    """Loads 100,000 instances of a hundred services on a thousand nodes into a new datacenter."""
-    f.cluster.stop()
-    cluster = f.cluster = Cluster(f.system, f.root / "catalog", f.net, ("dc1",))
-    cluster.start(*cluster.nodes)
-    cluster.leader("dc1")
-    cluster.await_converged("dc1")
-    roles = {"leader": cluster.leader("dc1"), "follower": cluster.follower("dc1")}
-
-    def one(number):
-        node, service = f"node-{number % 1000}", f"service-{number % 100}"
-        return "PUT", "/v1/catalog/register", json.dumps({
-            "Node": node, "Address": f"10.2.{number % 1000 // 250}.{number % 250}", "SkipNodeUpdate": True,
-            "Service": {"ID": f"{service}-{number}", "Service": service, "Port": 8080, "Tags": ["primary", "v1"]},
-            "Check": {"CheckID": f"check-{number}", "Name": "alive", "ServiceID": f"{service}-{number}", "Status": "passing"},
-        }).encode()
-
-    done = 0
-    for count in sized((10_000, 100_000), (100, 200)):
-        began = time.monotonic()
-        pump(roles["leader"].http, map(one, range(done, count)))
-        f.results.add(f"catalog.{count}.load_rate", (count - done) / (time.monotonic() - began), "instances/s")
-        done = count
-        time.sleep(sized(5, 0))
-        for role, node in roles.items():
-            f.results.add(f"catalog.{count}.{role}.rss", memory(node.pid)[0] / MIB, "MiB")
-
-
-peers.SCENARIOS |= {it.__name__: it for it in (service_watch, idle_checks, cached_services, cut_off)}
-peers.SCENARIOS["catalog"] = catalog  # last, because it stops the federation
+peers.SCENARIOS |= {it.__name__: it for it in (service_watch, cut_off)}
 
 if __name__ == "__main__":
     peers.main()

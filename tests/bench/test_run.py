@@ -15,9 +15,10 @@ from plots import PAGE
 
 STANDARD = run.Config(Path("target/release/causeway"), PAGE, quick=False, flags=[], environment={}, runs=3)
 (LOSSES,) = select("losses")
-(ENVOY,) = select("envoy")
-OLD_PAGE = "<!-- begin envoy -->\nold\n\n<!-- end envoy -->\n"
-TABLE = "| 1,000 proxies at one server | Causeway |\n| --- | --: |\n| memory | 1 |"
+(GATEWAY,) = select("local-gateway")
+BLOCK = "local-gateway"
+OLD_PAGE = "<!-- begin local-gateway -->\nold\n\n<!-- end local-gateway -->\n"
+TABLE = "| requests to nginx | Causeway |\n| --- | --: |\n| memory | 1 |"
 
 
 def names(only: str) -> list[str]:
@@ -25,18 +26,18 @@ def names(only: str) -> list[str]:
 
 
 class SelectionTest(unittest.TestCase):
-    def test_default_is_kv_acl_and_locks(self) -> None:
-        self.assertEqual(names(""), ["kv", "acl", "locks"])
+    def test_default_is_kv(self) -> None:
+        self.assertEqual(names(""), ["kv"])
 
     def test_names_run_once_in_the_given_order(self) -> None:
-        self.assertEqual(names("mesh, kv,mesh"), ["mesh", "kv"])
+        self.assertEqual(names("wan, kv,wan"), ["wan", "kv"])
 
     def test_all_selects_every_comparison(self) -> None:
         self.assertEqual(select("all"), list(COMPARISONS))
 
     def test_unknown_name_is_an_error_that_lists_the_names(self) -> None:
-        with self.assertRaisesRegex(SelectionError, "unknown comparison lock: use overview, kv, acl, locks"):
-            select("kv,lock")
+        with self.assertRaisesRegex(SelectionError, "unknown comparison snapshot: use overview, kv, snapshots"):
+            select("kv,snapshot")
 
 
 class DeviationTest(unittest.TestCase):
@@ -68,7 +69,7 @@ class PublicationTest(unittest.TestCase):
         self.directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.page = self.directory / "page.md"
         self.page.write_text(OLD_PAGE)
-        self.enterContext(mock.patch.multiple(run, PAGE=self.page, RESULTS=self.directory, PUBLISHED=["envoy"]))
+        self.enterContext(mock.patch.multiple(run, PAGE=self.page, RESULTS=self.directory, PUBLISHED=[BLOCK]))
         self.enterContext(mock.patch.object(run, "build", return_value="build 1234abcd"))
         self.enterContext(contextlib.redirect_stdout(io.StringIO()))
         self.config = replace(STANDARD, page=self.page)
@@ -79,11 +80,11 @@ class PublicationTest(unittest.TestCase):
             return status
 
         with mock.patch.object(run, "execute", execute):
-            run.run(ENVOY, config)
+            run.run(GATEWAY, config)
 
     def test_standard_run_writes_the_command_and_the_table(self) -> None:
         self.run_script(self.config)
-        self.assertIn("`make bench ONLY=envoy RUNS=3`", self.page.read_text())
+        self.assertIn("`make bench ONLY=local-gateway RUNS=3`", self.page.read_text())
         self.assertIn(TABLE, self.page.read_text())
 
     def test_table_that_is_not_published_is_only_saved(self) -> None:

@@ -6,6 +6,7 @@
 use std::{path::PathBuf, sync::Arc};
 
 use rustls::version::TLS13;
+use time::OffsetDateTime;
 
 use crate::{
     error::{CertError, EnrolmentError},
@@ -83,14 +84,14 @@ impl EnrolledCertificate {
         KeyStore::open(files.read()?, KeySource::Enrolment(files), self.domains.clone(), self.clock)
     }
 
-    /// Returns an error if the certificate is not for this node, or if peers would reject it.
-    pub fn check(&self, keys: &ActiveKeys) -> Result<(), EnrolmentError> {
+    /// Returns an error if the certificate is not for this node, or if peers would reject it at the time `at`.
+    pub fn check(&self, keys: &ActiveKeys, at: OffsetDateTime) -> Result<(), EnrolmentError> {
         let unusable = |reason| EnrolmentError::Unusable { reason };
         if keys.identity != self.me {
             let found = &keys.identity;
             return Err(unusable(format!("it is for {found}, but this node is {}", self.me)));
         }
-        verify_own(keys, self.clock.now()).map_err(|rejection| unusable(rejection.to_string()))
+        verify_own(keys, at).map_err(|rejection| unusable(rejection.to_string()))
     }
 
     /// Stores a certificate and its key, unless they can't be used.
@@ -98,7 +99,7 @@ impl EnrolledCertificate {
         let authorities = pem::authorities(&self.authorities)?;
         let text = format!("{key}{certificate}");
         let bundle = PemBundle { certificates: certificate, key, authorities };
-        self.check(&ActiveKeys::from_bundle(bundle, &self.domains)?)?;
+        self.check(&ActiveKeys::from_bundle(bundle, &self.domains)?, self.clock.now())?;
         pem::replace_private(&self.file, &text)?;
         Ok(self.open()?)
     }

@@ -250,6 +250,7 @@ impl Agent {
             trace_id: self.new_trace_id(),
             request_id: self.new_request_id(),
             author: Default::default(),
+            known_cluster: None,
             deadline: Instant::now() + self.timeout(blocking),
             operation,
         }

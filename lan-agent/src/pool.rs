@@ -348,7 +348,7 @@ impl LanPool {
     }
 
     /// Returns the interval of a request that all agents repeat: `least`, or longer in a large pool.
-    pub(crate) fn poll_interval(&self, least: Duration) -> Duration {
+    pub fn poll_interval(&self, least: Duration) -> Duration {
         Duration::from_secs_f64(self.size() as f64 / POLLS_PER_SECOND_MAX).max(least)
     }
 

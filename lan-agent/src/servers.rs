@@ -12,6 +12,7 @@
 
 pub(crate) mod coalescer;
 pub mod fallback;
+pub mod first_cluster;
 pub mod leader;
 pub mod link_client;
 pub mod rpc_client;

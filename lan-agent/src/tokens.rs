@@ -109,6 +109,8 @@ struct TokensInner {
 struct TokenSources {
     configured: TokenValues,
     from_api: TokenValues,
+    /// An agent token of `auto_config` in the configuration, and the token that replaces it.
+    reissued: Option<(Secret, Secret)>,
 }
 
 impl AgentTokens {
@@ -117,7 +119,7 @@ impl AgentTokens {
         let path = data_dir.map(|dir| dir.join(TOKENS_FILE));
         let file = SavedFile::new(path, "the tokens that were set through the API", FILE_LEN_MAX);
         let from_api = file.load();
-        let sources = TokenSources { configured, from_api };
+        let sources = TokenSources { configured, from_api, reissued: None };
         sources.warn_about_conflicts();
         let current = ArcSwap::from_pointee(sources.combined());
         let sources = Mutex::new(sources);
@@ -166,6 +168,14 @@ impl AgentTokens {
         self.publish(&sources);
     }
 
+    /// Replaces the agent token that `auto_config` has issued, also after a reload. A token that an operator has set stays.
+    pub fn reissue_agent_token(&self, former: &Secret, token: Secret) {
+        let mut sources = self.0.sources.lock();
+        let configured = sources.reissued.take().map_or_else(|| former.clone(), |(first, _)| first);
+        sources.reissued = Some((configured, token));
+        self.publish(&sources);
+    }
+
     /// Notifies about each change.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.0.changes.subscribe()
@@ -183,6 +193,10 @@ impl AgentTokens {
 impl TokenSources {
     fn combined(&self) -> TokenValues {
         let mut all = self.configured.clone();
+        if let Some((_, token)) = self.reissued.as_ref().filter(|(former, _)| *former == all.agent)
+        {
+            all.agent = token.clone();
+        }
         for name in TokenName::ALL {
             let token = self.from_api.get(name);
             if !token.is_empty() {

@@ -24,7 +24,6 @@ SECTIONS = dict(re.findall(r"(?ms)^###? (.*?)\n(.*?)(?=^##|\Z)", PAGE))
 FILE = Path("federation.toml")
 PROMETHEUS, POOL_MACHINE = "10.0.0.2", "10.2.2.1"
 CALLERS = {"dc1": "10.1.1.1", "dc2": "10.2.1.1", "dc3": "10.3.1.1"}
-PRIMARY = "dc1"
 TOKENS = "causeway setup tokens federation.toml"
 TIMEOUT_SECONDS = 180
 
@@ -90,9 +89,6 @@ class Operator:
         token = Path("secrets/management.token").read_text().strip()
         callers = []
         for dc, address in CALLERS.items():
-            if dc == rebuilt == PRIMARY:
-                # The exception on the page: the new servers of a primary answer before they have copied the tokens.
-                continue
             lookup = "/v1/health/service/web?passing" + ("&stale" if dc == rebuilt else "")
             requests = [resolve("web.service.consul"), http("GET", lookup, token)]
             if not rebuilt:
@@ -149,6 +145,8 @@ class Operator:
         edit("10.3.0.", "10.3.9.")
         self.execute("causeway setup render federation.toml")
         run(f"./install.sh && ssh {CALLERS['dc3']} systemctl restart causeway && {TOKENS}")
+        await_text("causeway status || true", "dc3 was rebuilt")
+        run("causeway operator accept -datacenter=dc3 empty-state", "Accepted empty-state")
 
     def lose_servers(self, dc: str) -> None:
         for name, address in listed_machines().items():

@@ -31,7 +31,7 @@ use std::{
     time::Duration,
 };
 
-use api::{catalog::Text, failover_policy::FailoverPolicy, rpc::SendFuture};
+use api::{acl::AclSettings, catalog::Text, failover_policy::FailoverPolicy, rpc::SendFuture};
 use lan_agent::{pool::LanPool, servers::rpc_client::RpcClient};
 use parking_lot::Mutex;
 use raft::{
@@ -95,6 +95,8 @@ pub struct SimulatedCluster {
     pub clock_error_max: i64,
     /// For servers that start from now on.
     pub settings: ServerSettings,
+    /// For servers and agents that start from now on.
+    pub acl: AclSettings,
     workload: NodeWorkload,
     faults: ActiveFaults,
     schedule: Option<RunningSchedule>,
@@ -162,6 +164,7 @@ impl SimulatedCluster {
             gossip_key: None,
             clock_error_max: i64::MAX,
             settings: ServerSettings::default(),
+            acl: AclSettings::default(),
             workload,
             faults: ActiveFaults::default(),
             schedule: None,
@@ -391,6 +394,7 @@ impl SimulatedCluster {
             failover: self.failover.clone(),
             gossip_key: self.gossip_key.clone(),
             settings: self.settings,
+            acl: self.acl.clone(),
             recovery: node.recovery.clone(),
             wall_time,
             seed: self.rng.random(),

@@ -3,7 +3,7 @@
 //! ```text
 //! EnrolmentClient                                    EnrolmentServer
 //!   new key ── signing request, credentials ─────────▶ EnrolmentPolicy: may this node have it?
-//!   file    ◀─ certificate for 72 hours, settings ──── Authority, with the key from ca_key_file
+//!   file    ◀─ certificate for 30 days, settings ───── Authority, with the key from ca_key_file
 //!     │
 //!     ▼
 //!   KeyStore ──▶ links are renewed with the new certificate
@@ -15,8 +15,8 @@
 //! which the policy has checked the credentials, and its own datacenter.
 //!
 //! Key and certificate are stored in one private file, so an agent can restart while no server is
-//! reachable. They are renewed after two thirds of their validity; the agent then also shows the old
-//! certificate. If this fails, it is retried while the old certificate is used. Without a valid certificate, an agent waits for a server.
+//! reachable. They are renewed after two days; the agent then also shows the old certificate. If this fails, it is
+//! retried while the old certificate is used. An agent only waits for a server if it has no certificate of a trusted authority.
 //!
 //! Messages are MessagePack maps with named fields. Unknown fields are ignored, so that agents and
 //! servers can have different versions.

@@ -134,6 +134,7 @@ const COMMANDS: &[&CliCommand] = &[
     &maint::COMMAND,
     &members::COMMAND,
     &agent::MONITOR,
+    &operator::accept::COMMAND,
     &operator::autopilot::GET_CONFIG,
     &operator::autopilot::SET_CONFIG,
     &operator::autopilot::STATE,

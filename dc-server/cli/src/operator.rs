@@ -1,5 +1,6 @@
 //! `operator raft`: list and remove the servers of a datacenter, and transfer leadership.
 
+pub(super) mod accept;
 pub(super) mod autopilot;
 pub(super) mod usage;
 

@@ -14,3 +14,5 @@ pub mod read;
 pub mod replication_status;
 pub mod requests;
 pub mod write;
+
+mod bootstrap_guard;

@@ -5,6 +5,7 @@
 //! actions    the record of who acted
 //! forward    requests to the leader, to other servers and to other datacenters
 //! primary    which datacenter is the primary, and writes that belong there
+//! rebuild    whether this cluster replaces an earlier one, and what it cannot answer yet
 //! retry      why a request is repeated, and what is known about earlier attempts
 //! stretched  the datacenters whose servers have sites
 //! ```
@@ -16,6 +17,7 @@ pub mod access;
 pub mod actions;
 pub(crate) mod forward;
 pub mod primary;
+pub mod rebuild;
 pub mod remote_bodies;
 pub(crate) mod retry;
 pub mod stretched;
@@ -38,7 +40,7 @@ use raft::{Raft, ReadConsistency};
 use serde::{Serialize, de::DeserializeOwned};
 use state::{ApplyResult, LogCommand, WriteOp, command::support::CommandGroup};
 use tokio::time::Instant;
-use topology::Datacenter;
+use topology::{Datacenter, NodeRole, PoolMember};
 use transport::LinkEndpoint;
 use uuid::Uuid;
 use wan_federation::Federation;
@@ -63,6 +65,7 @@ pub struct Context {
     pub acl: Arc<AclEngine>,
     pub queries: Arc<QueryEngine>,
     pub remote_bodies: remote_bodies::RemoteBodies,
+    pub history: rebuild::ClusterHistory,
     pub actions: actions::ActionLog,
     pub timeouts: RequestTimeouts,
     /// The next seed for random choices: the jitter of blocking queries, and IDs.
@@ -157,6 +160,17 @@ impl Context {
         };
         Ok(Answer { outcome: AnswerOutcome::Found, meta, body: Bytes::from(body) })
     }
+}
+
+/// Tells whether the servers know this revision of [`CommandGroup::Confirmation`]. Servers outside the pool do not count:
+/// after a cold start, some of them may be missing.
+pub(crate) fn all_servers_know(members: &[PoolMember], revision: u32) -> bool {
+    let mut servers =
+        members.iter().filter(|it| it.is_alive() && it.profile.role == NodeRole::Server);
+    servers.all(|server| {
+        let tag = server.profile.tags.get(CommandGroup::Confirmation.tag());
+        tag.and_then(|known| known.parse::<u32>().ok()).is_some_and(|known| known >= revision)
+    })
 }
 
 pub(crate) fn json(value: &impl Serialize) -> Answer {

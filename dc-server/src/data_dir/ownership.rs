@@ -20,17 +20,19 @@ use rustix::{
 use super::consul_client;
 
 /// Names in the data directory. They include all that the agent reads from a Consul client.
-const ENTRIES: [&str; 22] = [
+const ENTRIES: [&str; 24] = [
     "acl-bootstrap-reset",
     "acl-tokens.json",
     "actions.json",
     "agent-certificate.pem",
+    "auto-config-cluster.json",
     "auto-config.json",
     "cache",
     "check-results.json",
     "checks",
     "cluster-id",
     "consul-snapshot",
+    "first-cluster.json",
     "format",
     "gossip-keys.json",
     "lock",

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use lan_agent::servers::link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller};
+use lan_agent::servers::{
+    first_cluster::FirstClusterClient,
+    link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller},
+};
 use server::dispatch::request_rates::{LimitedRpcClient, RequestLimiter};
 use topology::NodeRole;
 
@@ -10,7 +13,7 @@ use super::{
     BackgroundTask, Environment, LocalNode, NodeBase, NodeCore, core::bind_link,
     enrolment::CertificateRenewal, finish, gossip_keys, join::PoolJoiner, lan_pool::bind_pool, wan,
 };
-use crate::config::AgentConfig;
+use crate::{config::AgentConfig, data_dir::DataDir};
 
 /// `renewal` is absent if the certificate is configured.
 pub(super) fn start(
@@ -38,7 +41,15 @@ pub(super) fn start(
         environment.seed,
     );
     tasks.push(Box::pin(run));
-    tasks.push(Box::pin(fallback_servers.run(rpc_client.clone(), pool.clone())));
+    tasks.push(Box::pin(fallback_servers.clone().run(rpc_client.clone(), pool.clone())));
+    let (rpc_client, run) = FirstClusterClient::open(
+        rpc_client,
+        me.dc.clone(),
+        pool.clone(),
+        Some(fallback_servers),
+        data_dir.map(DataDir::path),
+    );
+    tasks.push(Box::pin(run));
     let gossip_keys = gossip_keys::task(config, me, (&link, &pool), None, &environment)?;
     tasks.push(Box::pin(gossip_keys));
     let joiner = PoolJoiner::new((config.join.clone(), pool.clone()), None, &environment.join);

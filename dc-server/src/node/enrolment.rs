@@ -14,11 +14,12 @@
 
 mod agent;
 mod policy;
+mod rebuilt_servers;
 
 #[cfg(test)]
 mod tests;
 
-use api::acl::Secret;
+use api::{acl::Secret, rpc::rebuild::ClusterFingerprint};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -35,4 +36,6 @@ struct Credentials {
     jwt: Secret,
     /// Proves that the agent knows the gossip key; empty if it has none.
     gossip_key_proof: Bytes,
+    /// With a JWT: the cluster that has enrolled the agent before, if the agent only asks in case it was replaced.
+    issuer: Option<ClusterFingerprint>,
 }

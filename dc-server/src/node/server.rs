@@ -158,6 +158,7 @@ fn start_features(
         acl: AclEngine::new(settings, home, view, link.clock()),
         queries: failover.local().queries.clone(),
         remote_bodies: Default::default(),
+        history: Default::default(),
         actions: ActionLog::open(data_dir.map(DataDir::path)),
         timeouts: timeouts(config),
         seeds: environment.seed.into(),

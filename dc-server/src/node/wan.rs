@@ -11,7 +11,7 @@ use lan_agent::{
 use raft::Raft;
 use server::{
     acl::replication_status::ReplicationStatus,
-    cluster::id::ClusterId,
+    cluster::{id::ClusterId, rebuild::task::RebuildTask},
     context::primary::PromotionRequest,
     dispatch::server_agent::ServerAgent,
     failover::{
@@ -190,6 +190,10 @@ pub(super) fn tasks(
         };
         tasks.push(Box::pin(promotion.run()));
     }
+
+    let joins_wan = !config.join_wan.is_empty();
+    let rebuild = RebuildTask { context: context.clone(), client: client.clone(), joins_wan };
+    tasks.push(Box::pin(rebuild.run()));
 
     let bootstrap = config.config_entries.clone();
     let replicator = RecordReplicator { context: context.clone(), client, bootstrap, status };

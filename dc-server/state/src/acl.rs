@@ -334,6 +334,18 @@ impl AclTable {
         Self::from_parts(global, local, indexes)
     }
 
+    /// Adds the tokens that `auto_config` has created in the `replaced` table. After a rebuild, the agents enrol again at
+    /// once, so a snapshot of the earlier cluster does not have the tokens that they use now.
+    pub(super) fn keep_agent_tokens(&mut self, index: u64, time: ChangeTime, replaced: &Self) {
+        for record in replaced.local.of_kind(TOKEN) {
+            let token = record.definition.as_token();
+            if token.is_some_and(|token| &*token.description == acl_record::AUTO_CONFIG) {
+                // It only fails if the snapshot has a token with the same ID or secret.
+                let _ = self.set(index, time, &record.definition, true, &mut Vec::new());
+            }
+        }
+    }
+
     /// Returns a stored record. IDs are case-insensitive.
     pub fn stored(&self, kind: &str, id: &str) -> Option<&Arc<AclRecord>> {
         self.local.get(kind, id).or_else(|| self.global.get(kind, id))

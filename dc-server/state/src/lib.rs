@@ -30,6 +30,7 @@ pub mod locks;
 pub mod mesh_ca;
 pub mod prepared_queries;
 pub mod primary;
+pub mod rebuild;
 pub mod record_table;
 pub mod requests;
 pub mod restore;
@@ -145,6 +146,7 @@ pub struct ReplicatedState {
     clock: ReplicatedClock,
     cluster: Option<Uuid>,
     primary: primary::PrimaryRecord,
+    rebuild: rebuild::RebuildRecord,
     kv: kv::KvTable,
     catalog: Catalog,
     config_entries: config_entries::ConfigEntryTable,

@@ -11,6 +11,9 @@ use crate::ReplicatedState;
 /// Maximum number of names in [`PrimaryRecord::restored`]. The latest ones are kept.
 pub const RESTORED_MAX: usize = 100;
 
+/// Maximum length of [`PrimaryRecord::merged_tokens`]. The first ones are kept.
+pub const MERGED_TOKENS_MAX: usize = 100;
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrimaryRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -22,6 +25,8 @@ pub struct PrimaryRecord {
     /// Whether the first copy of a table is complete. Earlier versions do not record it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     replicated: BTreeMap<ReplicatedRecords, bool>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    merged_tokens: Vec<Text>,
 }
 
 /// What datacenters copy from the primary one.
@@ -65,6 +70,17 @@ impl PrimaryRecord {
         &self.restored
     }
 
+    /// Returns the accessor IDs of tokens from another cluster that have become valid in the federation, until an operator
+    /// accepts them.
+    pub fn merged_tokens(&self) -> &[Text] {
+        &self.merged_tokens
+    }
+
+    /// Returns whether this datacenter has ever begun to copy a table from another one.
+    pub fn has_followed(&self, table: ReplicatedRecords) -> bool {
+        self.replicated(table).is_some()
+    }
+
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -87,6 +103,17 @@ impl PrimaryRecord {
 
     pub(super) fn set_replicated(&mut self, table: ReplicatedRecords, is_complete: bool) {
         self.replicated.insert(table, is_complete);
+    }
+
+    pub(super) fn add_merged_tokens(&mut self, mut accessors: Vec<Text>) {
+        accessors.retain(|accessor| !self.merged_tokens.contains(accessor));
+        self.merged_tokens.extend(accessors);
+        self.merged_tokens.truncate(MERGED_TOKENS_MAX);
+    }
+
+    /// Returns whether there were any.
+    pub(super) fn accept_merged_tokens(&mut self) -> bool {
+        !std::mem::take(&mut self.merged_tokens).is_empty()
     }
 
     pub(super) fn add_restored(&mut self, names: Vec<Text>) {

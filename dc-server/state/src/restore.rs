@@ -13,7 +13,7 @@
 //! Afterwards, every record was created by that command: each index is higher than all earlier ones,
 //! so blocking queries return, comparisons with earlier indexes fail, and mirrors in other
 //! datacenters start over. What belongs to the cluster rather than to its users stays: the clock, the
-//! cluster ID, the primary datacenter, gossip keys, recent requests, and lock delays.
+//! cluster ID, the primary datacenter, the progress of a rebuild, gossip keys, recent requests, and lock delays.
 
 use std::sync::Arc;
 
@@ -149,6 +149,7 @@ impl ReplicatedState {
         Self {
             requests: RecentRequests::default(),
             gossip_keys: Default::default(),
+            rebuild: Default::default(),
             lock_delays: LockDelays::default(),
             staged: None,
             ..self.clone()
@@ -212,6 +213,7 @@ impl ReplicatedState {
         {
             self.catalog.keep_current_evidence(index, &replaced, touched);
         }
+        self.rebuild.record_restore(scope);
         touched.replaced = true;
         Ok(ApplyResult::Done(true))
     }
@@ -232,7 +234,11 @@ impl ReplicatedState {
         self.sessions = snapshot.sessions.restored(index);
         self.import = snapshot.import.clone().map(|import| import.restored(self.clock.now_ms()));
         self.mesh_ca = self.mesh_ca.restored(index, &snapshot.mesh_ca);
-        self.acl = self.acl.replaced(index, time, &snapshot.acl, scope);
+        let mut acl = self.acl.replaced(index, time, &snapshot.acl, scope);
+        if self.rebuild().is_some() && self.clock.created_ms() != snapshot.clock.created_ms() {
+            acl.keep_agent_tokens(index, time, &self.acl);
+        }
+        self.acl = acl;
         if scope == RestoreScope::Primary {
             self.config_entries =
                 self.config_entries.replaced(index, time, &snapshot.config_entries);

@@ -31,8 +31,8 @@ pub use frames::SnapshotFormatError;
 
 use super::{
     acl::AclIndexes, autopilot::AutopilotRecord, catalog::CatalogIndexes, clock::ReplicatedClock,
-    gossip_keys::GossipKeys, primary::PrimaryRecord, record_table::TableIndexes,
-    requests::RequestAge,
+    gossip_keys::GossipKeys, primary::PrimaryRecord, rebuild::RebuildRecord,
+    record_table::TableIndexes, requests::RequestAge,
 };
 
 /// The start of every snapshot. The last byte is the version of the frame format.
@@ -69,6 +69,8 @@ pub struct SnapshotHeader<M> {
     cluster: Option<Uuid>,
     #[serde(default, skip_serializing_if = "PrimaryRecord::is_default")]
     primary: PrimaryRecord,
+    #[serde(default, skip_serializing_if = "RebuildRecord::is_default")]
+    rebuild: RebuildRecord,
     #[serde(default)]
     ages: Vec<RequestAge>,
     #[serde(default)]

@@ -5,9 +5,10 @@ use api::{acl::UNCHECKED_TOKEN, error_text};
 const FORBIDDEN: u16 = 403;
 
 /// The parts of error messages that identify a failure. A message may contain several, so the first match counts.
-const TEXTS: [(&str, Failure); 8] = [
+const TEXTS: [(&str, Failure); 9] = [
     (UNCHECKED_TOKEN, Failure::UncheckedToken),
     (error_text::UNREPLICATED_TOKENS, Failure::UnreplicatedTokens),
+    (error_text::REBUILT_WITHOUT_TOKENS, Failure::RebuiltWithoutTokens),
     (error_text::UNKNOWN_ACL_RECORD, Failure::UnknownAclRecord),
     (error_text::UNKNOWN_TOKEN, Failure::UnknownToken),
     (error_text::NO_LEADER, Failure::NoLeader),
@@ -40,6 +41,8 @@ pub enum Failure {
     UncheckedToken,
     /// The servers have never copied the tokens of the primary datacenter, usually because they cannot join it.
     UnreplicatedTokens,
+    /// The servers replace a lost cluster, and have not reached a datacenter that has the tokens.
+    RebuiltWithoutTokens,
     /// The token of the request does not exist, or has expired.
     UnknownToken,
     /// The token, policy or role that the request asks for does not exist.

@@ -61,7 +61,8 @@ pub struct TimelineSource {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default, rename_all = "PascalCase")]
 pub struct ServerWarning {
-    /// certificate-expires, certificate-rejected, disk-low, stalled-server, replication-fails or no-mirrors.
+    /// certificate-expires, certificate-rejected, disk-low, stalled-server, replication-fails, no-mirrors, rebuilt,
+    /// gossip-key-reverted or tokens-merged.
     pub kind: OpenEnum<WarningKind>,
     pub text: String,
 }
@@ -80,6 +81,12 @@ pub enum WarningKind {
     ReplicationFails,
     /// `federation.mirrors` is false, so the server cannot fail over.
     NoMirrors,
+    /// The datacenter was rebuilt, and has been neither restored nor accepted as empty.
+    Rebuilt,
+    /// Rebuilt servers have made the agents use a gossip key that may have been removed.
+    GossipKeyReverted,
+    /// Tokens from another cluster have become valid in the federation.
+    TokensMerged,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

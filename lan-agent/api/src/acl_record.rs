@@ -35,6 +35,9 @@ pub use token::{Role, Token};
 
 use crate::{catalog::Text, rpc::acl::AclKind};
 
+/// The description of the tokens that servers create for agents with `auto_config`.
+pub const AUTO_CONFIG: &str = "auto_config";
+
 /// Names of the kinds in tables, snapshots and log messages.
 pub const TOKEN: &str = "acl-token";
 pub const POLICY: &str = "acl-policy";

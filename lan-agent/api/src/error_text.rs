@@ -17,6 +17,10 @@ pub const UNKNOWN_ACL_RECORD: &str = "does not exist: ACL not found";
 /// A secondary datacenter has never copied the ACL records, so it cannot check any token. Only Causeway sends this.
 pub const UNREPLICATED_TOKENS: &str = "has not received the tokens of the primary datacenter";
 
+/// Follows the name of a datacenter that cannot check tokens. Only Causeway sends this.
+pub const REBUILT_WITHOUT_TOKENS: &str =
+    "was rebuilt, and has not copied the tokens from another datacenter yet";
+
 /// Follows the name or ID of a record.
 pub const ALREADY_EXISTS: &str = "already exists";
 

@@ -19,6 +19,7 @@ pub mod keyring;
 pub mod mesh;
 pub mod operation;
 pub mod path_check;
+pub mod rebuild;
 pub mod requirement;
 pub mod session;
 pub mod signals;
@@ -113,6 +114,8 @@ pub struct RpcRequest {
     pub author: import::Author,
     /// Only set for lookups.
     pub agent: CallingAgent,
+    /// Set by client agents for their servers, and by servers for another datacenter.
+    pub known_cluster: Option<rebuild::KnownCluster>,
     /// Each hop transmits only the remaining time.
     pub deadline: Instant,
     pub operation: Operation,
@@ -131,6 +134,7 @@ impl RpcRequest {
             request_id: RequestId(id),
             author: import::Author::default(),
             agent: CallingAgent::default(),
+            known_cluster: None,
             deadline,
             operation,
         }
@@ -189,6 +193,9 @@ pub struct AnswerMeta {
     /// `X-Causeway-Unconfirmed`: failover has found no confirmed instance, and answers with the last known ones.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub unconfirmed: bool,
+    /// The datacenter was rebuilt, and its catalog may lack instances whose agents have yet to register again.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub partial: bool,
     /// `X-Causeway-Datacenters`: one entry for each datacenter of a union lookup; otherwise empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub parts: Vec<UnionPart>,
@@ -233,6 +240,14 @@ impl Answer {
     /// Creates an answer without metadata, for example for a write.
     pub fn plain(body: impl Into<Bytes>) -> Self {
         Self { outcome: AnswerOutcome::Found, meta: AnswerMeta::default(), body: body.into() }
+    }
+
+    /// Returns whether a lookup has found nothing.
+    pub fn is_empty(&self) -> bool {
+        /// An empty list in MessagePack.
+        const NO_RECORDS: &[u8] = &[0x90];
+        self.outcome == AnswerOutcome::Absent
+            || matches!(self.body.trim_ascii(), b"" | b"[]" | b"null" | NO_RECORDS)
     }
 
     /// Decodes the records that a lookup has found; `None` if there are none.

@@ -15,7 +15,7 @@
 //!
 //! "Servers" includes the fallback servers while the local ones are unreachable: only they know about
 //! later failures and drains. In the background, `cache_tasks` refreshes the cache, and `mesh_rules` keeps
-//! older rules of the service mesh out of it. `rebuilt_servers` does the same for premature empty answers.
+//! older rules of the service mesh out of it. `rebuilt_servers` does the same for partial answers after a rebuild.
 
 mod cache_tasks;
 mod cached;

@@ -4,6 +4,7 @@ use api::rpc::{
     Answer, Operation,
     autopilot::AutopilotRequest,
     operation::{RaftChange, WRITE_LEN_MAX},
+    rebuild::AcceptableWarning,
 };
 use axum::http::StatusCode;
 use futures::future::join_all;
@@ -25,6 +26,16 @@ const AUTOPILOT_LEN_MAX: usize = 16 * 1024;
 pub(super) async fn transfer(cx: RequestContext) -> ApiResult {
     let to = cx.query.get("id").filter(|id| !id.is_empty()).map(Into::into);
     cx.answer_call(Operation::RaftChange(RaftChange::TransferLeadership { to })).await
+}
+
+/// `PUT /v1/operator/accept/:warning`.
+pub(super) async fn accept(cx: RequestContext) -> ApiResult {
+    let name = cx.name("Missing warning")?;
+    let warning = AcceptableWarning::from_name(&name).ok_or_else(|| {
+        let known = AcceptableWarning::ALL.map(AcceptableWarning::as_str).join(", ");
+        RequestError::bad_request(format!("Unknown warning {name:?}: choose one of {known}"))
+    })?;
+    cx.answer_call(Operation::AcceptWarning { warning }).await
 }
 
 /// `PUT /v1/operator/import`, which only `causeway import` uses.

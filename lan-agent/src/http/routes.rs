@@ -247,6 +247,7 @@ fn operator_endpoints() -> Router<Arc<HttpState>> {
         "/v1/operator/import" =>
             GET ByOperation |cx| cx.answer_call(Operation::Import(ImportRequest::Authorship)),
             PUT ByOperation operator::import;
+        "/v1/operator/accept/{*warning}" => PUT ByOperation operator::accept;
         "/v1/operator/usage" => GET ByOperation operator::usage;
         "/v1/snapshot" => GET ByOperation snapshot::save, PUT ByOperation snapshot::restore;
         "/v1/snapshot/dry-run" => PUT ByOperation snapshot::preview;

@@ -40,6 +40,7 @@ fn meta(index: u64) -> AnswerMeta {
         mirrored: false,
         served: Vec::new(),
         unconfirmed: false,
+        partial: false,
         parts: Vec::new(),
         filtered: false,
         lock_fence: None,

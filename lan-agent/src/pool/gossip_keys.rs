@@ -54,6 +54,10 @@ pub const GOSSIP_KEYS: RequestKind = RequestKind(4);
 /// agents that cannot change their keys while they run.
 const INDEX_TAG: &str = "gossip_keys";
 
+/// Member tag of a client agent that has given up changed keys for an earlier one, as after a rebuild of its servers. An
+/// operator may have removed that key.
+const REVERTED_TAG: &str = "gossip_keys_reverted";
+
 /// Interval for comparing the keys of this node with those of the servers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -110,6 +114,10 @@ pub trait ServerCluster: Send + Sync + 'static {
 /// Returns the index of the keys that a node announces; 0 if it uses the one in its configuration.
 pub fn announced_index(node: &MemberProfile) -> u64 {
     node.tags.get(INDEX_TAG).and_then(|index| index.parse().ok()).unwrap_or_default()
+}
+
+pub fn has_reverted_keys(node: &MemberProfile) -> bool {
+    node.tags.contains_key(REVERTED_TAG)
 }
 
 /// What the task needs.
@@ -308,7 +316,13 @@ impl KeyUpdater {
     async fn announce(&self) {
         let index = self.selection.current.index;
         let index = (index > 0).then(|| index.to_string());
-        let tags = vec![(INDEX_TAG, index), (CLUSTER_TAG, self.cluster.clone())];
+        // A server has no room for a further tag.
+        let is_reverted = self.selection.is_reverted && self.config.cluster.is_none();
+        let tags = vec![
+            (INDEX_TAG, index),
+            (CLUSTER_TAG, self.cluster.clone()),
+            (REVERTED_TAG, is_reverted.then(|| "1".to_owned())),
+        ];
         let _stopped = self.config.pool.set_tags(tags).await;
     }
 

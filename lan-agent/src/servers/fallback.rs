@@ -94,6 +94,10 @@ impl FallbackServers {
         Self { dc, endpoint, servers: known, file }
     }
 
+    pub(super) fn exist(&self) -> bool {
+        !self.servers.load().is_empty()
+    }
+
     /// Returns whether fallback servers can answer a request: only stale reads, and leaf certificates.
     pub fn can_answer(request: &RpcRequest) -> bool {
         request.consistency == Consistency::Stale
@@ -121,7 +125,9 @@ impl FallbackServers {
                 Operation::SignLeaf(_) => None,
                 _ => Some(request.dc.clone().unwrap_or_else(|| self.dc.clone())),
             };
-            let body = wire::encode_request(&RpcRequest { dc, ..request.clone() }, now);
+            // The fallback server would take the local cluster for an earlier one of its own datacenter.
+            let remote = RpcRequest { dc, known_cluster: None, ..request.clone() };
+            let body = wire::encode_request(&remote, now);
             let link_request =
                 LinkRequest { kind: FALLBACK_REQUEST, deadline: request.deadline, body };
             // Without heartbeats, a server that has failed would hold the request until its deadline.

@@ -96,7 +96,7 @@ impl SimulatedCluster {
             remote_scripts: false,
             translate_wan: false,
             failover,
-            acl: Default::default(),
+            acl: self.acl.clone(),
             default_intention: Default::default(),
             grpc_ports: Default::default(),
             tokens: Default::default(),

@@ -41,6 +41,13 @@ impl SimulatedCluster {
         number
     }
 
+    /// Adds a client agent to the datacenter with a number. Returns the number of that agent.
+    pub fn add_client(&mut self, dc: u8) -> usize {
+        let number = self.nodes.len();
+        self.nodes.push(SimulatedNode::new(dc, number, NodeRole::Client, self.rng.random()));
+        number
+    }
+
     pub fn set_witness(&mut self, number: usize) {
         self.nodes[number].site.as_mut().expect("the server has a site").1 = true;
     }

@@ -15,7 +15,10 @@ use lan_agent::{
         encryption::KeyRing,
         gossip_keys::{KeyUpdater, KeyUpdaterConfig, KeysInUse, ServerCluster, selection},
     },
-    servers::link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller},
+    servers::{
+        first_cluster::FirstClusterClient,
+        link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller},
+    },
 };
 use raft::{
     Raft, StartError,
@@ -35,6 +38,7 @@ use server::{
         id::{self, ClusterId},
         keyring::RaftCluster,
         raft_transport::RaftLinkTransport,
+        rebuild::task::RebuildTask,
         sessions::task,
         task::{LeaderConfig, LeaderTasks},
     },
@@ -122,6 +126,7 @@ pub(super) struct NodeStart {
     /// The setting `encrypt`; `None` if gossip is not encrypted.
     pub gossip_key: Option<Text>,
     pub settings: ServerSettings,
+    pub acl: AclSettings,
     /// The directory that may have a `peers.json`.
     pub recovery: Option<Arc<TempDir>>,
     pub wall_time: OffsetDateTime,
@@ -155,10 +160,11 @@ impl NodeStart {
             pool: pool.clone(),
             federation: federation.clone(),
             server_status: status,
-            acl: AclEngine::new(AclSettings::default(), self.me.dc.clone(), view, link.clock()),
+            acl: AclEngine::new(self.acl.clone(), self.me.dc.clone(), view, link.clock()),
             queries: failover.local().queries.clone(),
             actions: ActionLog::open(None),
             remote_bodies: Default::default(),
+            history: Default::default(),
             timeouts: timeouts(),
             seeds: self.seed.into(),
         };
@@ -170,11 +176,11 @@ impl NodeStart {
             coordinates: spawned(raft::coordinates::writer(raft.clone())),
             sessions: spawned(task::start(raft.clone())),
             autopilot: autopilot.clone(),
-            acl_replication: ReplicationStatus::new(false),
+            acl_replication: ReplicationStatus::new(self.acl.enabled),
             mesh: Default::default(),
             gossip_key: Confidential(self.gossip_key.clone()),
             data_dir: None,
-            joins_wan: false,
+            joins_wan: federation.is_some(),
             proxies: Default::default(),
         };
         let dispatch = Dispatcher::new(context, features);
@@ -197,9 +203,7 @@ impl NodeStart {
         };
         tokio::spawn(listener.serve(Arc::new(service)));
         let server = ServerAgent::new(dispatch);
-        if let Some(federation) = federation {
-            self.replicate(&server, federation, failover, promotions);
-        }
+        self.replicate(&server, failover, promotions);
         if let Some(runner) = runner {
             let handler = FederationService { server: server.clone(), replies: Default::default() };
             tokio::spawn(runner.run(Arc::new(handler)));
@@ -237,13 +241,17 @@ impl NodeStart {
     fn replicate(
         &self,
         server: &ServerAgent,
-        federation: Federation,
         failover: Arc<Failover>,
         requests: mpsc::Receiver<PromotionRequest>,
     ) {
         let dispatch = &server.dispatch;
         let seed = self.seed;
         let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
+        let (context, client) = parts();
+        let joins_wan = server.federation.is_some();
+        tokio::spawn(RebuildTask { context, client, joins_wan }.run());
+
+        let Some(federation) = server.federation.clone() else { return };
         tokio::spawn(FailoverRecorder::new(failover, server.raft.clone()).run());
         let coordinator = DrainCoordinator {
             requests: dispatch.failover.drains.clone(),
@@ -264,7 +272,7 @@ impl NodeStart {
             MirrorPuller { mirrors, context, client, federation: federation.clone(), seed }.run(),
         );
         let (context, client) = parts();
-        let status = ReplicationStatus::new(false);
+        let status = ReplicationStatus::new(self.acl.enabled);
         tokio::spawn(RecordReplicator { context, client, bootstrap: Vec::new(), status }.run());
         let (context, client) = parts();
         tokio::spawn(PromotionTask { context, client, federation, requests }.run());
@@ -301,7 +309,7 @@ impl NodeStart {
     }
 
     /// Assembles and starts a client agent.
-    pub(super) fn client(self) -> (LinkRpcClient, LanPool) {
+    pub(super) fn client(self) -> (FirstClusterClient<LinkRpcClient>, LanPool) {
         let (link, listener) = self.link();
         tokio::spawn(listener.serve(Arc::new(ClientLinkService)));
         let pool = self.pool(&link);
@@ -309,6 +317,8 @@ impl NodeStart {
         let (client, run) =
             LinkRpcClient::new(self.me.dc.clone(), link, pool.clone(), None, self.seed);
         tokio::spawn(run);
+        let client =
+            spawned(FirstClusterClient::open(client, self.me.dc, pool.clone(), None, None));
         (client, pool)
     }
 

@@ -7,6 +7,7 @@ mod detour;
 mod diagnose;
 mod forwarded_answers;
 mod gateways;
+mod joining_tokens;
 mod mirrors;
 mod multi_datacenter_lookups;
 mod name_conflicts;

@@ -16,6 +16,7 @@ use api::rpc::{
 };
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use state::rebuild::GossipKeyState;
 use tests::{
     fault_schedule::ActiveFaults, rpc_store::rpc_request, simulated_cluster::SimulatedCluster,
 };
@@ -154,5 +155,26 @@ fn rotation_loses_no_member() {
             assert!(rotation.cluster.now() < 8 * STEP_MAX, "some nodes do not report their keys");
         }
         assert_eq!((listed[0].num_nodes, listed[0].keys.len()), (nodes, 1));
+    }
+}
+
+#[test]
+fn rebuilt_servers_learn_that_they_have_brought_a_removed_key_back() {
+    for seed in seeds::of(1..2) {
+        let key = |key: &str| Confidential(key.into());
+        let mut rotation = Rotation::start(seed, SERVERS + AGENTS - 1);
+        rotation.request(0, KeyringRequest::Install(key(NEW_KEY)));
+        rotation.request(0, KeyringRequest::Use(key(NEW_KEY)));
+        rotation.request(0, KeyringRequest::Remove(key(OLD_KEY)));
+
+        let mut cluster = rotation.cluster;
+        // Its requests show the new servers that they replace a cluster.
+        let _agent = cluster.start_agent(SERVERS, Default::default());
+        (0..SERVERS).for_each(|server| cluster.rebuild(server));
+        (0..SERVERS).for_each(|server| cluster.start(server));
+        cluster.run_until(2 * STEP_MAX, "the servers know of the reverted key", |cluster| {
+            let rebuild = cluster.state(0).and_then(|state| state.rebuild());
+            rebuild.is_some_and(|rebuild| rebuild.gossip_key == GossipKeyState::Reverted)
+        });
     }
 }

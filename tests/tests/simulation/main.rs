@@ -25,6 +25,7 @@ mod operators;
 mod primary;
 mod random_faults;
 mod random_lines;
+mod rebuilds;
 mod remote_locks;
 mod rolling_restarts;
 mod second_clusters;

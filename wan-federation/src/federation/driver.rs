@@ -273,6 +273,7 @@ impl FederationDriver {
                 |addr| self.pool.is_member_or_gateway(addr),
                 |addr| self.pool.exclusion_by(addr).or_else(|| self.paths.failure(addr)),
             ),
+            has_joined_all: self.seeds.are_all_alive(|addr| self.pool.is_member_or_gateway(addr)),
             row_ages: rows
                 .map(|(dc, row)| (dc.clone(), now.saturating_sub(row.received_at)))
                 .collect(),

@@ -30,6 +30,8 @@ pub struct FederationReport {
     pub rejections: BTreeMap<Datacenter, String>,
     /// The configured join addresses that lead to no alive member, with the reasons.
     pub failed_joins: BTreeMap<String, String>,
+    /// Whether there are configured join addresses, and each of them leads to an alive member.
+    pub has_joined_all: bool,
     pub matrix: Arc<Matrix>,
     /// The age of each row of the matrix.
     pub row_ages: BTreeMap<Datacenter, Duration>,

@@ -124,6 +124,12 @@ impl Seeds {
         }
     }
 
+    /// Returns whether there are entries, and each of them leads to an alive member.
+    pub fn are_all_alive(&self, alive: impl Fn(SocketAddr) -> bool) -> bool {
+        let is_alive = |entry: &SeedEntry| entry.addrs.iter().any(|addr| alive(*addr));
+        !self.entries.is_empty() && self.entries.iter().all(is_alive)
+    }
+
     /// Returns the entries that lead to no alive member, with the reasons. `failure` returns why an address
     /// cannot be joined, or `None` before the first attempt has ended.
     pub fn failures(

@@ -38,8 +38,11 @@ const SERVERS_MAX: usize = 16;
 /// the machine was suspended or its clock was changed.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Renewals are spread over this fraction of the validity, because many agents can start together.
-const RENEWAL_SPREAD: f64 = 0.1;
+/// The age at which a long-lived certificate is renewed. The rest of its validity is for an outage of the servers.
+const RENEWAL_AGE: time::Duration = time::Duration::hours(48);
+
+/// Renewals are spread over this fraction of their age, because many agents can start together.
+const RENEWAL_SPREAD: f64 = 0.15;
 
 #[derive(Clone)]
 pub struct EnrolmentConfig {
@@ -87,13 +90,15 @@ impl EnrolmentClient {
         Self { certificate, sockets, bind }
     }
 
-    /// Returns the stored certificate if it is valid and belongs to this node.
+    /// Returns the stored certificate if it belongs to this node. It may have expired: the agent can still answer from its
+    /// cache while [`Self::renew`] waits for a server.
     pub fn stored(&self) -> Option<KeyStore> {
         if !self.certificate.file.exists() {
             return None;
         }
         let opened = self.certificate.open().map_err(EnrolmentError::from).and_then(|keys| {
-            self.certificate.check(&keys.current())?;
+            let last_valid = self.certificate.clock.now().min(keys.validity().not_after);
+            self.certificate.check(&keys.current(), last_valid)?;
             Ok(keys)
         });
         opened
@@ -102,6 +107,11 @@ impl EnrolmentClient {
                 warn!(%file, %error, "requesting a new certificate instead of the stored one");
             })
             .ok()
+    }
+
+    /// Returns whether peers accept the certificate now.
+    pub fn is_valid(&self, keys: &KeyStore) -> bool {
+        self.certificate.check(&keys.current(), self.certificate.clock.now()).is_ok()
     }
 
     /// Obtains a certificate. Retries until a server issues one.
@@ -114,17 +124,15 @@ impl EnrolmentClient {
         let mut random: SmallRng = rand::make_rng();
         let advance = random.random_range(0.0..RENEWAL_SPREAD);
         loop {
-            tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
             let is_due = self.certificate.clock.now() >= renewal_time(&keys.validity(), advance);
             // A certificate is also useless if its authority is no longer trusted.
-            if !is_due && self.certificate.check(&keys.current()).is_ok() {
-                continue;
+            if is_due || !self.is_valid(&keys) {
+                self.obtain(source, Some(&keys)).await;
+                let reloaded = keys.clone();
+                // If this fails, `KeyStore::watch` logs the reason and tries again.
+                let _ = blocking(move || reloaded.reload()).await;
             }
-
-            self.obtain(source, Some(&keys)).await;
-            let reloaded = keys.clone();
-            // If this fails, `KeyStore::watch` logs the reason and tries again.
-            let _ = blocking(move || reloaded.reload()).await;
+            tokio::time::sleep(RENEWAL_CHECK_INTERVAL).await;
         }
     }
 
@@ -138,7 +146,7 @@ impl EnrolmentClient {
         let mut last_reason = String::new();
         loop {
             // Servers reject a connection with an invalid certificate.
-            let shown = current.filter(|keys| self.certificate.check(&keys.current()).is_ok());
+            let shown = current.filter(|keys| self.is_valid(keys));
             let error = match self.attempt(source, shown).await {
                 Ok(enrolled) => return enrolled,
                 Err(error) => error,
@@ -203,12 +211,11 @@ impl EnrolmentClient {
     }
 }
 
-/// Returns when to renew a certificate: after two thirds of its validity, or earlier by the
-/// fraction `advance` of the validity. With 72 hours and an advance of 0.1, that is after 48 - 7.2
-/// = 40.8 hours.
+/// Returns when to renew a certificate: at [`RENEWAL_AGE`], or after two thirds of a shorter validity, and earlier by the
+/// fraction `advance`. With an advance of 0.15, that is after 48 - 7.2 = 40.8 hours.
 fn renewal_time(validity: &CertificateValidity, advance: f64) -> OffsetDateTime {
     let lifetime = validity.not_after - validity.not_before;
-    validity.not_before + lifetime * (2.0 / 3.0 - advance)
+    validity.not_before + RENEWAL_AGE.min(lifetime * 2 / 3) * (1.0 - advance)
 }
 
 /// Runs a function that reads or writes files.
@@ -223,15 +230,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn certificates_are_renewed_after_two_thirds_of_their_validity() {
+    fn certificates_are_renewed_after_two_days_or_two_thirds_of_their_validity() {
         let not_before = OffsetDateTime::from_unix_timestamp(1_800_000_000).unwrap();
-        let hours = time::Duration::hours;
-        let serial = String::new();
-        let common_name = String::new();
-        let not_after = not_before + hours(72);
-        let validity = CertificateValidity { not_before, not_after, serial, common_name };
-        let after = |advance| (renewal_time(&validity, advance) - not_before).whole_minutes();
-        assert_eq!(after(0.0), hours(48).whole_minutes());
-        assert_eq!(after(0.1), hours(48).whole_minutes() - 432);
+        let renewed_after_hours = |valid_hours, advance| {
+            let validity = CertificateValidity {
+                not_before,
+                not_after: not_before + time::Duration::hours(valid_hours),
+                serial: String::new(),
+                common_name: String::new(),
+            };
+            (renewal_time(&validity, advance) - not_before).whole_hours()
+        };
+        assert_eq!(renewed_after_hours(30 * 24, 0.0), 48);
+        assert_eq!(renewed_after_hours(30 * 24, 0.125), 42);
+        assert_eq!(renewed_after_hours(30, 0.0), 20);
     }
 }

@@ -21,8 +21,9 @@ use crate::{
     service::{ReplyFuture, ServiceRejection},
 };
 
-/// Validity of the certificates, as in Consul.
-const CERTIFICATE_DAYS: u32 = 3;
+/// Validity of the certificates. An agent that has lost its servers needs its certificate to follow failovers through other
+/// datacenters, and cannot renew it in that time.
+const CERTIFICATE_DAYS: u32 = 30;
 
 /// Code of a rejection by the policy or because of the claimed identity.
 const DENIED: u16 = ServiceRejection::SERVICE_MIN;

@@ -147,7 +147,7 @@ async fn an_agent_obtains_a_certificate_and_uses_it() {
     let enrolled = issuer.agent().enroll(&known(&server)).await;
     assert_eq!((enrolled.keys.identity(), &enrolled.settings[..]), (web(), &b"settings"[..]));
     let left = enrolled.keys.validity().not_after - issuer.clock().now();
-    assert_eq!(left.whole_hours(), 71);
+    assert_eq!(left.whole_hours(), 30 * 24 - 1);
     let mode = fs::metadata(issuer.path("agent.pem")).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 
@@ -241,11 +241,12 @@ async fn unusable_stored_certificates_are_replaced() {
     fs::write(issuer.path("ca.pem"), authority().certificate_pem()).unwrap();
     assert!(issuer.agent().stored().is_none(), "the authority is no longer trusted");
     fs::write(issuer.path("ca.pem"), ca).unwrap();
-    issuer.age += 73 * HOUR;
-    assert!(issuer.agent().stored().is_none(), "it has expired");
+    issuer.age += 31 * 24 * HOUR;
+    let expired = issuer.agent().stored().expect("an agent starts with an expired certificate");
+    assert!(!issuer.agent().is_valid(&expired));
     let server = issuer.start_server("127.0.0.1:0");
     issuer.agent().attempt(&known(&server), None).await.unwrap();
-    assert!(issuer.agent().stored().is_some());
+    assert!(issuer.agent().is_valid(&issuer.agent().stored().unwrap()));
     fs::write(issuer.path("agent.pem"), "garbage").unwrap();
     assert!(issuer.agent().stored().is_none());
 }

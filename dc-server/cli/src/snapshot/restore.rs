@@ -78,6 +78,13 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         writeln!(call.io.err, "{warning}")?;
     }
 
+    if call.args.text("global-records").is_some() && !call.args.is_set("global-records") {
+        writeln!(
+            call.io.err,
+            "Note: -global-records=false is the default. A primary datacenter that was not rebuilt still restores its global records."
+        )?;
+    }
+
     let is_dry_run = call.args.is_set("dry-run");
     let route = if is_dry_run { "/v1/snapshot/dry-run" } else { "/v1/snapshot" };
     let query = call.args.switches(&["global-records"]);

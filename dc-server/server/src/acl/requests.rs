@@ -16,6 +16,7 @@ use topology::Primary;
 
 use crate::{
     acl::{
+        bootstrap_guard,
         global_logins::GlobalLogins,
         login::{self, KeySets, LoginContext},
         read::{self, ReadContext},
@@ -91,8 +92,8 @@ impl AclRequests {
             AclQuery::TemplatedPolicy(wanted) => (0, read::templated_policy(wanted)?),
             AclQuery::Permissions => {
                 // Tells a token that is not replicated yet from a deleted one, whose cached answers agents discard.
-                self.context.authorizer(&request.token)?;
                 let home = &self.context.home;
+                self.context.authorizer_in(&request.token, home, request.known_cluster)?;
                 let permissions = engine.permissions(&request.token, home);
                 (0, Some(permissions.ok_or_else(RpcError::token_not_found)?.encode()?))
             }
@@ -202,7 +203,12 @@ impl AclRequests {
             AclChange::AgentToken(node) => write::prepare_agent_token(node, home, cx, random)?,
             AclChange::Bootstrap(body) => {
                 let data_dir = data_dir.as_deref();
-                Prepared::Write(write::bootstrap::prepare(body, cx, data_dir, random).await?)
+                let obstacle = match cx.acl.reset_index() {
+                    None => bootstrap_guard::find_obstacle(&self.context, request).await,
+                    Some(_) => None,
+                };
+                let op = write::bootstrap::prepare(body, cx, obstacle, data_dir, random).await?;
+                Prepared::Write(op)
             }
             AclChange::Login(body) => {
                 let login = LoginContext {

@@ -229,7 +229,7 @@ impl Snapshots {
         if primary.dc != self.context.home {
             return Ok(GlobalChanges::default());
         }
-        Ok(self.global_changes(&snapshot, global, request.deadline).await)
+        Ok(self.global_changes(&snapshot, global).await?)
     }
 
     fn restore_answer(&self, applied: &ApplyResult) -> Result<Answer, RpcError> {

@@ -12,7 +12,10 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 use api::{
     acl::{ANONYMOUS_HINT, Access, AclSettings, Authorizer, Permission, Resource, Secret},
     error_text::UNREPLICATED_TOKENS,
-    rpc::{Answer, AnswerOutcome, Operation, RecordRead, Requirement, RpcError, RpcRequest},
+    rpc::{
+        Answer, AnswerOutcome, Operation, RecordRead, Requirement, RpcError, RpcRequest,
+        rebuild::KnownCluster,
+    },
 };
 use state::primary::ReplicatedRecords;
 use tokio::time::sleep;
@@ -36,11 +39,24 @@ const TTL_MIN: Duration = Duration::from_secs(1);
 impl Context {
     /// Returns what a token permits in this datacenter. Fails if it does not exist.
     pub fn authorizer(&self, secret: &Secret) -> Result<Arc<Authorizer>, RpcError> {
-        self.authorizer_in(secret, &self.home)
+        self.authorizer_in(secret, &self.home, None)
     }
 
-    fn authorizer_in(&self, secret: &Secret, dc: &Datacenter) -> Result<Arc<Authorizer>, RpcError> {
-        self.acl.authorizer(secret, dc).ok_or_else(|| {
+    /// `known` is the cluster that the sender of the request knows.
+    pub(crate) fn authorizer_in(
+        &self,
+        secret: &Secret,
+        dc: &Datacenter,
+        known: Option<KnownCluster>,
+    ) -> Result<Arc<Authorizer>, RpcError> {
+        let found = self.acl.authorizer(secret, dc);
+        // The anonymous token always exists, and a local token from a snapshot may lack its policies.
+        let is_global = |it: &Arc<Authorizer>| !it.token().is_anonymous() && !it.token().is_local;
+        if self.acl.settings().enabled && !found.as_ref().is_some_and(is_global) {
+            self.require_global_records(known)?;
+        }
+
+        found.ok_or_else(|| {
             if self.raft.ever_contacted() {
                 let replicated = self.require_replicated(ReplicatedRecords::Acl);
                 replicated.err().unwrap_or_else(RpcError::token_not_found)
@@ -84,7 +100,7 @@ impl Context {
         if engine.settings().enabled && !self.raft.ever_contacted() {
             return Err(RpcError::NoLeader);
         }
-        let authorizer = self.authorizer_in(&request.token, dc)?;
+        let authorizer = self.authorizer_in(&request.token, dc, request.known_cluster)?;
         if let Requirement::Permission(permission) = requirement {
             authorizer.require(&permission)?;
         }

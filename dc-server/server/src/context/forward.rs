@@ -79,7 +79,9 @@ impl Context {
         request: &RpcRequest,
         dc: Datacenter,
     ) -> Result<Answer, RpcError> {
-        let request = &*self.without_local_token(request);
+        let known_cluster = self.known_cluster_of(&dc);
+        let request =
+            &RpcRequest { known_cluster, ..self.without_local_token(request).into_owned() };
         let Some(federation) = &self.federation else {
             return Err(unknown_datacenter(dc, std::slice::from_ref(&self.home)));
         };

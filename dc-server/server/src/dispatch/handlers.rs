@@ -16,7 +16,7 @@ use self::Handler::{Read, Ready, Write};
 use super::{Dispatcher, state_read::StateRead};
 use crate::{
     acl::requests::{AclChange, AclQuery},
-    cluster::status,
+    cluster::{rebuild, status},
     context::{
         Context, json,
         primary::PrimaryChange::{self, Promote},
@@ -133,6 +133,12 @@ impl Dispatcher {
             Op::CoordinateUpdate(update) => run(cluster.coordinates.write(update.clone())),
             Op::Keyring(keyring) => run(self.keyring.answer(request, keyring)),
             Op::Snapshot(snapshot) => run(snapshots.answer(request, snapshot)),
+            Op::ReportRebuild { is_federated } => {
+                run(rebuild::requests::begin(&self.context, request, *is_federated))
+            }
+            Op::AcceptWarning { warning } => {
+                run(rebuild::requests::accept(&self.context, request, *warning))
+            }
             Op::Feed(feed) => Read(StateRead::Feed(feed)),
             Op::FederationPromote { force } => change_primary(Promote { force: *force }),
             Op::FederationStepDown { epoch, dc } => change_primary(step_down(*epoch, dc)),

@@ -92,6 +92,9 @@ pub(super) fn check_write(
         | WriteOp::SetCallerLimits { .. }
         | WriteOp::SetMeshCa { .. }
         | WriteOp::SetReplicated { .. }
+        | WriteOp::AdvanceRebuild { .. }
+        | WriteOp::ReportMergedTokens { .. }
+        | WriteOp::AcceptMergedTokens {}
         | WriteOp::FenceLocks {}
         | WriteOp::SetDrains { .. } => Ok(()),
     }

@@ -11,6 +11,7 @@ use api::{
     },
 };
 use raft::ReadConsistency;
+use state::rebuild::AgentProgress;
 
 use super::{Dispatcher, handlers::AnswerRole, record_access};
 use crate::{
@@ -62,7 +63,8 @@ impl Dispatcher {
 
         // Pinned, because it is passed on several times.
         let read = pin!(self.read_state(request, wanted, authorizer));
-        let answer = match self.context.while_permitted(request, home, authorizer, read).await? {
+        let mut answer = match self.context.while_permitted(request, home, authorizer, read).await?
+        {
             PermittedAnswer::Current(answer) => answer,
             PermittedAnswer::Outdated(current) => {
                 let request = Box::new(RpcRequest { blocking: None, ..request.clone() });
@@ -75,6 +77,9 @@ impl Dispatcher {
             confirm_leadership().await?;
         }
 
+        if let StateRead::Lookup(lookup) = wanted {
+            self.context.check_lookup(request, lookup, &mut answer)?;
+        }
         self.lookups.record_last_answer(request, &answer);
         let known_leader = Some(role == AnswerRole::Leader || raft.leader().is_some());
         let meta = AnswerMeta { known_leader, consistency: request.consistency, ..answer.meta };
@@ -100,7 +105,12 @@ impl Dispatcher {
             }
             StateRead::Feed(feed) => {
                 self.confirmation.check_feed()?;
-                Box::pin(mirror::answer_feed(view, queries, feed, request, contact)).await?
+                let mut answer =
+                    Box::pin(mirror::answer_feed(view, queries, feed, request, contact)).await?;
+                let rebuild = self.context.rebuild(request.known_cluster);
+                answer.meta.partial =
+                    rebuild.is_some_and(|it| it.agents != AgentProgress::Registered);
+                answer
             }
             StateRead::Explain(explain) => {
                 Box::pin(self.failover.forecasts.explain(request, explain, authorizer)).await?

@@ -45,9 +45,12 @@ use self::{
     policy::{MirrorStatus, StalenessLimits},
     replica::WakeScope,
 };
-use crate::query::{
-    QueryEngine,
-    blocking::{self, WaitLimits},
+use crate::{
+    context::rebuild::require_found,
+    query::{
+        QueryEngine,
+        blocking::{self, WaitLimits},
+    },
 };
 
 /// The tag in the WAN pool of servers that maintain mirrors.
@@ -93,6 +96,8 @@ pub struct Mirror {
     /// Whether the mirror may contain data that the datacenter no longer has: it was rebuilt, or
     /// was lost and has not responded since.
     pub(crate) may_be_ahead: AtomicBool,
+    /// Whether the datacenter has said that it was rebuilt, and that its agents have yet to register again.
+    is_partial: AtomicBool,
     /// Whether this server gets the changes from the datacenter itself, and its last request
     /// succeeded.
     is_connected: AtomicBool,
@@ -137,6 +142,7 @@ impl Mirrors {
             keys_as_of_us: AtomicU64::new(0),
             has_leader: AtomicBool::new(false),
             may_be_ahead: AtomicBool::new(false),
+            is_partial: AtomicBool::new(false),
             is_connected: AtomicBool::new(false),
         });
         self.update(|mirrors| drop(mirrors.insert(dc.clone(), mirror.clone())));
@@ -213,6 +219,11 @@ impl Mirror {
         let answer =
             blocking::answer(view, &self.answers, operation, authorizer, blocking, seed, age)
                 .await?;
+        if let Operation::Lookup(lookup) = operation
+            && self.is_partial.load(Ordering::Relaxed)
+        {
+            require_found(self.answers.home(), lookup, &answer)?;
+        }
         Ok(Answer { meta: AnswerMeta { mirrored: true, ..self.mark_stale(answer.meta) }, ..answer })
     }
 
@@ -234,7 +245,9 @@ impl Mirror {
             encode_feed(&self.answers, ReplicationBatch { indirect, ..batch }, age).await?;
 
         let mirrored = self.may_be_ahead.load(Ordering::Relaxed);
-        Ok(Answer { meta: AnswerMeta { mirrored, ..self.mark_stale(answer.meta) }, ..answer })
+        let partial = self.is_partial.load(Ordering::Relaxed);
+        let meta = AnswerMeta { mirrored, partial, ..self.mark_stale(answer.meta) };
+        Ok(Answer { meta, ..answer })
     }
 
     /// Returns whether an answer of this age may say that its datacenter has a leader.

@@ -271,8 +271,9 @@ impl FederationRequests {
     ) -> Result<Vec<MergedTimeline>, RpcError> {
         let mut events =
             federation.events().await.map_err(|error| RpcError::Failed(error.to_string()))?;
-        hide_in_events(&mut events, &*self.context.authorize(request, &self.context.home)?);
-        let warnings = self.warnings.collect(&self.context, federation.me());
+        let token = self.context.authorize(request, &self.context.home)?;
+        hide_in_events(&mut events, &token);
+        let warnings = self.warnings.collect(&self.context, federation.me(), &token);
         let local =
             MergedTimeline::from_server(federation.me(), events, &self.context.raft, warnings);
         let peers = async {

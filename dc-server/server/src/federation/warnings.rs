@@ -8,13 +8,23 @@ use answers::{
     OpenEnum,
     timeline::{ServerWarning, WarningKind},
 };
+use api::{
+    acl::{Access, Authorizer, Permission, Resource},
+    catalog::Text,
+};
 use certs::expiry::ChainCertificate;
+use state::{
+    ReplicatedState,
+    primary::MERGED_TOKENS_MAX,
+    rebuild::{AgentProgress, GlobalRecords, GossipKeyState, Rebuild},
+};
 use time::OffsetDateTime;
 use topology::MemberProfile;
 
 use super::mirror::MIRRORS_TAG;
 use crate::{
-    acl::replication_status::ReplicationStatus, cluster::autopilot::health::AutopilotHandle,
+    acl::replication_status::ReplicationStatus,
+    cluster::{autopilot::health::AutopilotHandle, rebuild::AgentCount},
     context::Context,
 };
 
@@ -23,6 +33,9 @@ const REJECTION_TIME: Duration = Duration::from_secs(90);
 
 /// A disk is low with less than this number of free bytes, if that is also less than a tenth of its size.
 const DISK_FREE_MIN: u64 = 1 << 30;
+
+/// The log of the leader names further merged tokens.
+const ACCESSORS_NAMED: usize = 10;
 
 pub(crate) struct WarningSources {
     /// `None` for servers that store nothing.
@@ -33,7 +46,12 @@ pub(crate) struct WarningSources {
 
 impl WarningSources {
     /// `me` is the profile of this server in the WAN pool.
-    pub(crate) fn collect(&self, context: &Context, me: &MemberProfile) -> Vec<ServerWarning> {
+    pub(crate) fn collect(
+        &self,
+        context: &Context,
+        me: &MemberProfile,
+        token: &Authorizer,
+    ) -> Vec<ServerWarning> {
         let link = &context.link;
         let mut all = Vec::new();
         let mut warn = |kind, text| all.push(ServerWarning { kind: OpenEnum::Known(kind), text });
@@ -66,8 +84,70 @@ impl WarningSources {
         if !me.tags.contains_key(MIRRORS_TAG) {
             warn(WarningKind::NoMirrors, "federation.mirrors is false".to_owned());
         }
+
+        // All servers have the same state, so one report is enough.
+        if context.raft.is_leader() {
+            let state = context.raft.view().load();
+            if let Some(rebuild) = state.rebuild().filter(|rebuild| rebuild.awaits_restore) {
+                let agents = AgentCount::of(&context.pool.members(), state.catalog());
+                warn(WarningKind::Rebuilt, describe_rebuild(rebuild, agents.missing));
+            }
+            if uses_reverted_gossip_key(&state) {
+                let text = "agents have given up the gossip keys that were installed with `causeway keyring`, and use the \
+                            key in the setting encrypt of the new servers";
+                warn(WarningKind::GossipKeyReverted, text.to_owned());
+            }
+            if let Some(text) = describe_merged_tokens(state.primary().merged_tokens(), token) {
+                warn(WarningKind::TokensMerged, text);
+            }
+        }
         all
     }
+}
+
+fn describe_rebuild(rebuild: Rebuild, missing_agents: usize) -> String {
+    let global_records = match rebuild.global_records {
+        GlobalRecords::Unknown => {
+            "No other datacenter has sent the configuration entries and global ACLs yet"
+        }
+        GlobalRecords::Lost => "No other datacenter has configuration entries or global ACLs",
+        GlobalRecords::Copied => "Configuration entries and global ACLs were copied back",
+    };
+    let agents = match (rebuild.agents, missing_agents) {
+        (AgentProgress::Registered, _) => {
+            "The agents have registered their services again".to_owned()
+        }
+        (_, 0) => "The servers wait for agents to register their services again".to_owned(),
+        (_, 1) => "One running agent has not registered its services again".to_owned(),
+        (_, count) => format!("{count} running agents have not registered their services again"),
+    };
+    format!(
+        "the keys, prepared queries, sessions and local tokens of the earlier cluster are missing. {global_records}. {agents}"
+    )
+}
+
+/// The key from the configuration is the only one that no change has installed.
+fn uses_reverted_gossip_key(state: &ReplicatedState) -> bool {
+    let keys = state.gossip_keys();
+    state.rebuild().is_some_and(|rebuild| rebuild.gossip_key == GossipKeyState::Reverted)
+        && (keys.index() == 0 || keys.keys().iter().any(|key| key.since == 0))
+}
+
+fn describe_merged_tokens(accessors: &[Text], token: &Authorizer) -> Option<String> {
+    let count = match accessors.len() {
+        0 => return None,
+        1 => "1 token".to_owned(),
+        MERGED_TOKENS_MAX => format!("at least {MERGED_TOKENS_MAX} tokens"),
+        count => format!("{count} tokens"),
+    };
+    let text = format!("{count} from another cluster became valid in all datacenters");
+    if !token.allows(&Permission::new(Resource::Acl, Access::Read)) {
+        return Some(text);
+    }
+
+    let named = Vec::from_iter(accessors.iter().take(ACCESSORS_NAMED).map(|id| &**id)).join(", ");
+    let more = if accessors.len() > ACCESSORS_NAMED { " and others" } else { "" };
+    Some(format!("{text}. Accessor IDs: {named}{more}"))
 }
 
 fn describe_expiry(certificate: &ChainCertificate, now: OffsetDateTime) -> Option<String> {

@@ -9,12 +9,13 @@ use std::{
 };
 
 use anyhow::Context;
-use api::acl::Secret;
+use api::{acl::Secret, rpc::rebuild::ClusterFingerprint};
 use bytes::Bytes;
 use certs::{
     identity::{Identity, IdentityDomains},
     store::{KeyStore, WallClock},
 };
+use futures::future::OptionFuture;
 use host::files;
 use lan_agent::{pool::LanPool, sockets::address::resolve, tokens::AgentTokens};
 use primitives::{msgpack, text};
@@ -26,7 +27,7 @@ use transport::{
     sockets::SocketFactory,
 };
 
-use super::Credentials;
+use super::{Credentials, rebuilt_servers::Reenrolment};
 use crate::{
     auto_join::{self, JoinSource},
     config::agent::{
@@ -38,7 +39,7 @@ use crate::{
 };
 
 /// Settings from `auto_config` in the data directory, as in Consul.
-const SETTINGS_FILE: &str = "auto-config.json";
+pub(super) const SETTINGS_FILE: &str = "auto-config.json";
 
 /// Longest file with settings or a JWT.
 const FILE_LEN_MAX: u64 = 64 * 1024;
@@ -51,17 +52,21 @@ pub struct CertificateRenewal {
     client: EnrolmentClient,
     keys: KeyStore,
     source: AgentSource,
+    /// Only with `auto_config`.
+    reenrolment: Option<Reenrolment>,
 }
 
 impl CertificateRenewal {
     /// Runs forever. Also asks servers that are only known from the LAN pool.
     pub async fn run(mut self, pool: LanPool) {
-        self.source.pool = Some(pool);
-        self.client.renew(self.keys, &self.source).await;
+        self.source.pool = Some(pool.clone());
+        let reenrol = self.reenrolment.map(|it| it.run(&self.client, &self.keys, pool));
+        let renew = self.client.renew(self.keys.clone(), &self.source);
+        tokio::join!(renew, OptionFuture::from(reenrol));
     }
 }
 
-/// Returns the stored certificate of an agent, or waits until a server issues one.
+/// Returns the stored certificate of an agent, even if it has expired, or waits until a server issues the first one.
 pub async fn keys(
     config: &AgentConfig,
     enrolment: &ClientEnrolment,
@@ -69,15 +74,23 @@ pub async fn keys(
     tokens: AgentTokens,
 ) -> anyhow::Result<(KeyStore, CertificateRenewal)> {
     let client = client(config, enrolment, sockets)?;
-    let source = AgentSource { tokens, ..AgentSource::new(config, enrolment) };
+    let new_source =
+        || AgentSource { tokens: tokens.clone(), ..AgentSource::new(config, enrolment) };
+    let source = new_source();
     let keys = match client.stored() {
         Some(keys) => keys,
         None => client.enroll(&source).await.keys,
     };
-    Ok((keys.clone(), CertificateRenewal { client, keys, source }))
+
+    let dir = data_dir(config)?;
+    let reenrolment = enrolment
+        .intro_token
+        .clone()
+        .map(|jwt| Reenrolment::new(AgentSource { intro_token: Some(jwt), ..new_source() }, dir));
+    Ok((keys.clone(), CertificateRenewal { client, keys, source, reenrolment }))
 }
 
-/// Returns the settings from `auto_config`: those that are stored with a valid certificate, or new
+/// Returns the settings from `auto_config`: those that are stored with a certificate, or new
 /// ones, for which it waits until a server accepts the JWT. They have the form of a configuration.
 pub async fn settings(
     config: &AgentConfig,
@@ -101,7 +114,7 @@ pub async fn settings(
     serde_json::from_slice(&settings).context("a server returned invalid settings for auto_config")
 }
 
-fn read_settings(file: &Path) -> io::Result<Value> {
+pub(super) fn read_settings(file: &Path) -> io::Result<Value> {
     let text = files::read(file, FILE_LEN_MAX)?.ok_or(io::ErrorKind::NotFound)?;
     Ok(serde_json::from_slice(&text)?)
 }
@@ -138,10 +151,12 @@ pub(super) struct AgentSource {
     sources: Vec<JoinSource>,
     server_port: u16,
     /// `None` while the agent starts.
-    pool: Option<LanPool>,
+    pub(super) pool: Option<LanPool>,
     gossip_key: Option<GossipKey>,
     pub(super) tokens: AgentTokens,
     pub(super) intro_token: Option<IntroToken>,
+    /// As in [`Credentials`].
+    pub(super) issuer: Option<ClusterFingerprint>,
 }
 
 impl AgentSource {
@@ -156,6 +171,7 @@ impl AgentSource {
             gossip_key: gossip_keys::primary(config),
             tokens: AgentTokens::default(),
             intro_token: None,
+            issuer: None,
         }
     }
 }
@@ -193,6 +209,7 @@ impl EnrolmentSource for AgentSource {
         let credentials = Credentials {
             token: self.tokens.current().for_agent().clone(),
             jwt,
+            issuer: self.issuer,
             gossip_key_proof: proof.unwrap_or_default().into(),
         };
         let encoded = msgpack::encode(&credentials);

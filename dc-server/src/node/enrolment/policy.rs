@@ -7,7 +7,9 @@ use api::{
     acl::{Access, Authorizer, Permission, Resource, Secret},
     catalog::Text,
     filter::{Filter, FilterSchema},
-    rpc::{Operation, RpcError, RpcRequest, SendFuture, acl::Confidential},
+    rpc::{
+        Operation, RpcError, RpcRequest, SendFuture, acl::Confidential, rebuild::ClusterFingerprint,
+    },
     wrapped_base64,
 };
 use bytes::Bytes;
@@ -51,6 +53,9 @@ pub trait EnrolmentBackend: Send + Sync + 'static {
     /// Creates a token for the own requests of an agent.
     fn create_agent_token(&self, node: &NodeName) -> SendFuture<Result<Secret, RpcError>>;
 
+    /// Returns `None` while the server does not know its cluster.
+    fn cluster(&self) -> Option<ClusterFingerprint>;
+
     /// Returns the addresses of the servers in the LAN pool.
     fn join_addresses(&self) -> Vec<String>;
 
@@ -80,6 +85,10 @@ impl EnrolmentBackend for ServerAgent {
                 None => Err(RpcError::Failed("the leader returned no token".to_owned())),
             }
         })
+    }
+
+    fn cluster(&self) -> Option<ClusterFingerprint> {
+        self.raft.view().load().cluster().map(ClusterFingerprint::of)
     }
 
     fn join_addresses(&self) -> Vec<String> {
@@ -152,6 +161,14 @@ impl CredentialPolicy {
         let verifier = self.jwt.as_ref().ok_or(
             "this server does not accept a JWT: set auto_config.authorization.enabled on it",
         )?;
+        if let Some(issuer) = credentials.issuer
+            && self.backend.cluster().is_none_or(|cluster| cluster == issuer)
+        {
+            return Err(
+                "the agent is already enrolled, and the servers are not known to have been rebuilt"
+                    .to_owned(),
+            );
+        }
         verifier.verify(&claim.node, &credentials.jwt).await?;
         let mut settings = self.settings.clone();
         settings["retry_join"] = self.backend.join_addresses().into();

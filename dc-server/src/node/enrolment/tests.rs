@@ -24,6 +24,7 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 use topology::{Datacenter, NodeName, NodeRole};
 use transport::{LinkConfig, LinkEndpoint, LinkLimits, NetworkProfile, sockets::KernelSockets};
+use uuid::Uuid;
 
 use super::{
     agent::{AgentSource, client},
@@ -42,6 +43,8 @@ const GOSSIP_KEY: &str = "aPuGh+5UDskRAbkLaXRzFoSOcSM+5vAK+NEYOWHJH7w=";
 
 /// No longer the primary key, but still installed.
 const FORMER_KEY: &str = "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=";
+
+const CLUSTER: Uuid = Uuid::from_u128(1);
 
 /// Whether the server requires tokens.
 #[derive(Clone, Copy, PartialEq)]
@@ -77,6 +80,10 @@ impl EnrolmentBackend for TestBackend {
 
     fn create_agent_token(&self, node: &NodeName) -> SendFuture<Result<Secret, RpcError>> {
         Box::pin(std::future::ready(Ok(Secret::new(format!("token-of-{node}")))))
+    }
+
+    fn cluster(&self) -> Option<ClusterFingerprint> {
+        Some(ClusterFingerprint::of(CLUSTER))
     }
 
     fn join_addresses(&self) -> Vec<String> {
@@ -272,6 +279,22 @@ async fn auto_config_returns_settings_that_survive_a_restart() {
     let (keys, _renewal) =
         keys(&config, &scenario.enrolment, sockets, AgentTokens::default()).await.unwrap();
     assert_eq!(keys.identity().to_string(), "client web of dc1");
+}
+
+#[tokio::test]
+async fn only_another_cluster_enrols_an_agent_again() {
+    let key = TestKey::ec();
+    let scenario = Scenario::start(Acls::Enabled, "", Some(authorization(&key)));
+    let config = agent_config(&scenario.home, "web", "");
+    let web = client(&config, &scenario.enrolment, Arc::new(KernelSockets)).unwrap();
+    let mut source = scenario.source(&config, Some(jwt(&key, "web")));
+
+    source.issuer = Some(ClusterFingerprint::of(CLUSTER));
+    let error = web.attempt(&source, None).await.err().unwrap().to_string();
+    assert!(error.contains("already enrolled"), "{error}");
+
+    source.issuer = Some(ClusterFingerprint::of(Uuid::from_u128(2)));
+    web.attempt(&source, None).await.unwrap();
 }
 
 #[tokio::test]

@@ -131,7 +131,7 @@ impl CatalogHost {
     }
 
     /// The leader registers a new member without tagged addresses. Its agent adds them with its first sync.
-    fn has_synced_agent(&self) -> bool {
+    pub fn has_synced_agent(&self) -> bool {
         let node = &self.node.value;
         self.is_alive()
             && node.unconfirmed.is_none()

@@ -43,6 +43,7 @@ use crate::{
     failovers::ServiceFailover,
     kv::KvKey,
     primary::ReplicatedRecords,
+    rebuild::RebuildStep,
     record_table::{
         RecordKey,
         changes::{ChangeTime, RecordChanges},
@@ -293,6 +294,23 @@ commands! {
             state.primary.set_replicated(table, is_complete);
             Nothing
         },
+
+        /// Records the progress of a cluster that replaces an earlier one. Returns whether something has changed. Servers of
+        /// earlier versions skip it, and answer from their state as it is.
+        48 | OPTIONAL => AdvanceRebuild {
+            step: RebuildStep,
+        } => Done(state.rebuild.advance(step)),
+
+        /// Records that tokens from another cluster become valid in the federation.
+        49 | OPTIONAL => ReportMergedTokens {
+            accessors: Vec<Text>,
+        } => {
+            state.primary.add_merged_tokens(accessors);
+            Nothing
+        },
+
+        /// Forgets these tokens. Returns whether there were any.
+        50 | OPTIONAL => AcceptMergedTokens {} => Done(state.primary.accept_merged_tokens()),
 
         /// Protects the locks that were granted by servers that are lost for good. All servers of a
         /// recovery must know it; earlier versions stop at it.

@@ -63,6 +63,7 @@ impl<M: DeserializeOwned> SnapshotDecoder<M> {
         state.clock = header.clock;
         state.cluster = header.cluster;
         state.primary = header.primary;
+        state.rebuild = header.rebuild;
         state.kv.restore_indexes(header.kv_index, header.kv_reaped);
         state.catalog.restore_indexes(header.catalog);
         state.config_entries.restore_indexes(header.config_entries);

@@ -45,6 +45,7 @@ impl SnapshotEncoder {
             clock: state.clock,
             cluster: state.cluster,
             primary: state.primary.clone(),
+            rebuild: state.rebuild,
             ages: state.requests.ages().collect(),
             catalog: state.catalog.indexes().clone(),
             config_entries: state.config_entries.indexes(),

@@ -399,7 +399,8 @@ fn action(
             b { "Start the failed servers" (failed_servers(datacenters)) "." }
             " More than half of the voters must run; read replicas do not count. Only if their disks are gone, recover the remaining servers with "
             code { "peers.json" } ". That can lose the latest writes, so first read “Majority permanently lost” in \
-             docs/operate/servers.md."
+             docs/operate/servers.md. New servers with empty disks cannot be recovered: if all old ones are gone, see “Rebuild a lost \
+             datacenter” in docs/failover/lost-datacenter.md."
         },
         Problem::Recovering => html! { b { "Wait a few seconds." } " No server is down now." },
         Problem::Sites => html! {

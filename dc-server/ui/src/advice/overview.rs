@@ -98,7 +98,23 @@ fn checked_services(situation: &Situation<'_>) -> Markup {
 pub(crate) fn no_status(dc: &str, error: &PageError) -> Advice {
     match error.failure() {
         Failure::UnreplicatedTokens => no_tokens(dc, &error.text),
+        Failure::RebuiltWithoutTokens => rebuilt_without_tokens(dc, &error.text),
         _ => no_servers(dc, &error.text),
+    }
+}
+
+fn rebuilt_without_tokens(dc: &str, reason: &str) -> Advice {
+    Advice {
+        severity: Severity::Critical,
+        services: Vec::new(),
+        title: format!("{dc} was rebuilt, and has no tokens yet"),
+        evidence: html! { p { (reason) "." } p { "Any datacenter with a leader can send them, usually within seconds." } },
+        affected: html! { "All applications that use these servers: no token can be checked, so their requests fail." },
+        traffic: html! { "Client agents answer lookups from their caches." },
+        action: html! {
+            b { "Start another datacenter, or repair the WAN." } " The logs of these servers say why a join has failed. "
+            "If all other datacenters are lost for good, see “Rebuild a lost datacenter” in docs/failover/lost-datacenter.md."
+        },
     }
 }
 

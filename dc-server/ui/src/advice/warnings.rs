@@ -1,4 +1,4 @@
-//! Advice for what each server reports about itself: certificates, disks, replication and settings.
+//! Advice for what each server reports about itself: certificates, disks, replication, settings and rebuilds.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,13 @@ use answers::{
     status::Health,
     timeline::{ServerWarning, TimelineSource, WarningKind},
 };
+use api::rpc::rebuild::AcceptableWarning;
 use maud::{Markup, html};
 
 use super::{Advice, Severity, count_shown};
 use crate::{
     situation::Situation,
-    wording::{count, name_or_count},
+    wording::{count, name_or_count, shell_word},
 };
 
 /// A warning, and the server that has sent it.
@@ -53,13 +54,20 @@ fn needs_advice(
                 && callers
                     .any(|it| it.answers.policy && it.datacenter.as_str() == server.datacenter)
         }
-        Some(WarningKind::CertificateExpires | WarningKind::CertificateRejected) | None => true,
+        Some(
+            WarningKind::CertificateExpires
+            | WarningKind::CertificateRejected
+            | WarningKind::Rebuilt
+            | WarningKind::GossipKeyReverted
+            | WarningKind::TokensMerged,
+        )
+        | None => true,
     }
 }
 
 fn describe(kind: Option<WarningKind>, reports: &[Report<'_>]) -> Advice {
     let names = name_or_count(reports.iter().map(|(server, _)| &*server.datacenter), "datacenter");
-    let (title, affected, action) = explain(kind, &names);
+    let (title, affected, action) = explain(kind, &names, reports);
     let shown = count_shown(reports.len());
     Advice {
         severity: Severity::Warning,
@@ -78,7 +86,11 @@ fn describe(kind: Option<WarningKind>, reports: &[Report<'_>]) -> Advice {
 }
 
 /// Returns the title, who is affected, and what to do. `names` are the datacenters of the servers.
-fn explain(kind: Option<WarningKind>, names: &str) -> (String, &'static str, Markup) {
+fn explain(
+    kind: Option<WarningKind>,
+    names: &str,
+    reports: &[Report<'_>],
+) -> (String, &'static str, Markup) {
     match kind {
         Some(WarningKind::CertificateExpires) => (
             format!("Certificates of servers in {names} expire"),
@@ -110,10 +122,60 @@ fn explain(kind: Option<WarningKind>, names: &str) -> (String, &'static str, Mar
             "All callers that these servers answer: without mirrors, failover policies find no remote instance.",
             html! { b { "Remove " code { "federation.mirrors = false" } " from these servers, and restart them." } },
         ),
+        Some(WarningKind::Rebuilt) => explain_rebuild(names, reports),
+        Some(WarningKind::GossipKeyReverted) => (
+            format!("A removed gossip key may be valid again in {names}"),
+            "Whoever has that key can read and send gossip in the LAN pool.",
+            html! {
+                b { "Replace the key with " code { "causeway keyring" } "," } " and update " code { "encrypt" } " on the servers. "
+                "If it is a new key, run " (accept(AcceptableWarning::GossipKey, reports)) "."
+            },
+        ),
+        Some(WarningKind::TokensMerged) => (
+            format!(
+                "Tokens from another cluster are valid in the federation, as reported by {names}"
+            ),
+            "All datacenters. A datacenter has joined with tokens of its own, or a rebuilt primary was bootstrapped again.",
+            html! {
+                b { "Check " code { "causeway acl token list" } ", and delete the tokens that must not be valid everywhere." }
+                " Then run " (accept(AcceptableWarning::MergedTokens, reports)) "."
+            },
+        ),
         None => (
             format!("Servers of {names} report a problem"),
             "Unknown: the servers have a newer version than this program.",
             html! { b { "Ask again with the version of the servers." } },
         ),
+    }
+}
+
+fn explain_rebuild(names: &str, reports: &[Report<'_>]) -> (String, &'static str, Markup) {
+    let verb = if reports.len() == 1 { "was rebuilt, and has" } else { "were rebuilt, and have" };
+    let restore =
+        commands(reports, |dc| format!("causeway snapshot restore -datacenter={dc} FILE"));
+    (
+        format!("{names} {verb} not been restored"),
+        "Applications that use this data. Keys do not exist, and only the caches of client agents answer lost prepared queries. \
+         Until the agents have registered again, a lookup that finds nothing fails.",
+        html! {
+            b { "Restore the last backup:" } " " (restore) ". "
+            "If there is none, run " (accept(AcceptableWarning::EmptyState, reports)) "."
+        },
+    )
+}
+
+fn accept(warning: AcceptableWarning, reports: &[Report<'_>]) -> Markup {
+    commands(reports, |dc| {
+        format!("causeway operator accept -datacenter={dc} {}", warning.as_str())
+    })
+}
+
+/// Returns a command for the datacenter of each report.
+fn commands(reports: &[Report<'_>], command: impl Fn(&str) -> String) -> Markup {
+    html! {
+        @for (number, (server, _)) in reports.iter().enumerate() {
+            @if number > 0 { " and " }
+            code { (command(&shell_word(&server.datacenter))) }
+        }
     }
 }

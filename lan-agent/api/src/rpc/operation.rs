@@ -30,6 +30,7 @@ use super::{
     import::ImportRequest,
     keyring::KeyringRequest,
     mesh::{CaChange, LeafRequest, TrafficReport},
+    rebuild::AcceptableWarning,
     requirement::{
         Requirement::{Filtered, Public, Records, Server},
         exact, whole,
@@ -380,6 +381,14 @@ operations! {
         // The request names the server that keeps the snapshot.
         place: if let SnapshotRequest::Next { .. } = request { AnyServer } else { Leader },
         priority: Internal, needs: whole(Resource::Acl, Access::Write), len: request.written_len();
+
+    /// Tells the leader that its cluster replaces an earlier one. Returns whether that is news. Used only by servers.
+    109 ReportRebuild { is_federated: bool } =>
+        effect: Write, place: Leader, priority: Internal, needs: Server;
+
+    /// `/v1/operator/accept/:warning`: ends a warning of the status. Returns `false` if the datacenter does not have it.
+    110 AcceptWarning { warning: AcceptableWarning } =>
+        effect: Write, place: Leader, priority: Internal, needs: warning.requirement();
 
     /// `/v1/operator/import`. It names all keys, and needs the permission for snapshots.
     86 Import(request: ImportRequest) =>

@@ -32,6 +32,7 @@ use super::{
     feed::PREFIXES_MAX,
     import::Author,
     operation::{CONFIG_ENTRY_LEN_MAX, TXN_OPS_MAX, WRITE_LEN_MAX},
+    rebuild::KnownCluster,
     span::{self, SpanContext},
     union::DATACENTERS_MAX,
 };
@@ -74,6 +75,8 @@ struct RequestHead<'a> {
     author: Author,
     #[serde(default, skip_serializing_if = "crate::go_json::is_default")]
     agent: CallingAgent,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster: Option<KnownCluster>,
     deadline_ms: u64,
     /// Only while the sender exports traces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -122,6 +125,7 @@ pub fn encode_remote_request(
         request: request.request_id,
         author: request.author,
         agent: request.agent,
+        cluster: request.known_cluster,
         deadline_ms: millis(left),
         span: SpanContext::current(),
         known_body,
@@ -172,6 +176,7 @@ pub fn decode_request(bytes: &[u8], now: Instant) -> Result<RpcRequest, RpcError
         request_id: head.request,
         author: head.author,
         agent: head.agent,
+        known_cluster: head.cluster,
         deadline: now + left,
         operation,
     })

@@ -35,8 +35,7 @@ pub(super) async fn call(
     request: RpcRequest,
 ) -> Result<Answer, RpcError> {
     if matches!(key.lookup, CachedRead::Catalog(_)) {
-        let answer = agent.call(request).await?;
-        return rebuilt_servers::check(agent, key, &answer).map(|()| answer);
+        return rebuilt_servers::call(agent, key, request).await;
     }
     let mut answer = agent.call(request.clone()).await?;
     let cached = agent.cache.get(key).and_then(|entry| entry.answer());

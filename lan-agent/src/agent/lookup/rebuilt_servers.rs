@@ -1,55 +1,31 @@
-//! Keeps the cached instances of a service while rebuilt servers are still empty.
+//! Keeps the cached instances of a service while the agents of a rebuilt datacenter register again.
 //!
-//! New servers answer as soon as they have a leader. The agents register their services some seconds later, and the
-//! failover policies are copied back after ten. An empty answer in between says nothing about the service, so it counts
-//! as part of the outage. Otherwise resolvers would cache an NXDOMAIN.
+//! The servers mark their answers as partial in that time, and fail instead of giving an empty one. A cached answer from before
+//! the rebuild is better than a partial one, which could send all callers to the first instance that has returned.
 
-use std::time::Duration;
+use api::rpc::{Answer, Consistency, RpcError, RpcRequest};
 
-use api::{
-    catalog::LookupSubject,
-    rpc::{Answer, AnswerOutcome, RpcError},
-};
+use crate::{agent::Agent, cache::CacheKey};
 
-use super::cached::{self, CachedAnswer};
-use crate::{
-    agent::Agent,
-    cache::{CacheKey, CachedRead},
-};
-
-/// How long after the return of the servers an empty answer may be premature.
-const REFILL_TIME: Duration = Duration::from_secs(15);
-
-/// An empty list in MessagePack.
-const EMPTY_RECORDS: [u8; 1] = [0x90];
-
-/// Fails for an empty answer of servers that have just returned with an older state than the answer from before the outage.
-pub(super) fn check(agent: &Agent, key: &CacheKey, answer: &Answer) -> Result<(), RpcError> {
-    let CachedRead::Catalog(lookup) = &key.lookup else { return Ok(()) };
-    let finds_instances =
-        matches!(lookup.subject, LookupSubject::Service(_) | LookupSubject::Health { .. });
-    if !finds_instances || key.dc.is_some() || !is_empty(answer) {
-        return Ok(());
+/// Sends a lookup. Fails as in an outage if the caller accepts the cached answer, and that answer is better.
+pub(super) async fn call(
+    agent: &Agent,
+    key: &CacheKey,
+    request: RpcRequest,
+) -> Result<Answer, RpcError> {
+    let accepts_cached = request.consistency == Consistency::Stale;
+    let answer = agent.call(request).await?;
+    if accepts_cached && is_cached_better(agent, key, &answer) {
+        return Err(RpcError::NoServer {
+            dc: key.dc.clone().unwrap_or_else(|| agent.config.me.dc.clone()),
+            reason: "it was rebuilt, and its agents are registering their services again"
+                .to_owned(),
+        });
     }
-
-    let connected_for = agent.rpc_client.current_status().since.elapsed();
-    let cached = agent.cache.get(key).and_then(|entry| cached::peek(agent, &entry));
-    let is_newer = |cached: CachedAnswer| {
-        let is_from_before = cached.freshness.age > connected_for;
-        is_from_before && cached.answer.meta.index > answer.meta.index && !is_empty(&cached.answer)
-    };
-    // Servers that apply a failover policy have also looked in other datacenters, so their empty answer is true.
-    if connected_for < REFILL_TIME && answer.meta.served.is_empty() && cached.is_some_and(is_newer)
-    {
-        let reason =
-            "its servers have lost their catalog, and the agents are registering again".to_owned();
-        return Err(RpcError::NoServer { dc: agent.config.me.dc.clone(), reason });
-    }
-    Ok(())
+    Ok(answer)
 }
 
-fn is_empty(answer: &Answer) -> bool {
-    answer.outcome == AnswerOutcome::Absent
-        || answer.body.trim_ascii() == b"[]"
-        || *answer.body == EMPTY_RECORDS
+pub(super) fn is_cached_better(agent: &Agent, key: &CacheKey, answer: &Answer) -> bool {
+    let cached = || agent.cache.get(key).and_then(|entry| entry.answer());
+    answer.meta.partial && cached().is_some_and(|cached| !cached.meta.partial && !cached.is_empty())
 }

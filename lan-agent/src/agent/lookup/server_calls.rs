@@ -16,7 +16,7 @@ use std::sync::Arc;
 use api::rpc::{Answer, Consistency, RpcError, RpcRequest};
 use tokio::time::Instant;
 
-use super::{LookupRequest, cached, mesh_rules};
+use super::{LookupRequest, cached, mesh_rules, rebuilt_servers};
 use crate::{
     agent::Agent,
     cache::{CacheKey, CachedRead, entry::CacheEntry, rules::RefreshState},
@@ -116,6 +116,7 @@ async fn store(agent: &Agent, entry: &Arc<CacheEntry>, answer: &Answer) {
     let is_late = entry.refresh_state() == RefreshState::Active
         && entry.answer().is_some_and(|cached| cached.meta.index > answer.meta.index);
     match entry.key.lookup {
+        CachedRead::Catalog(_) if rebuilt_servers::is_cached_better(agent, &entry.key, answer) => {}
         CachedRead::Catalog(_) => agent.cache.update(entry, answer, agent.now_ms()),
         _ if is_late => {}
         _ => Box::pin(mesh_rules::replace_cached(agent, entry, answer)).await,

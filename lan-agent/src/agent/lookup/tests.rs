@@ -32,6 +32,8 @@ enum ServerBehavior {
     Answer(u64, String),
     /// Answer with an index and a body, but without a leader.
     AnswerWithoutLeader(u64, String),
+    /// Answer as rebuilt servers whose agents are registering again.
+    Partial(String),
     /// Answer as a fallback server that applies a policy: with these instances of this datacenter, and
     /// those that would replace them.
     Fallback(String, String),
@@ -88,7 +90,7 @@ impl RpcClient for ScriptedServers {
                 ServerBehavior::Answer(index, _)
                 | ServerBehavior::AnswerWithoutLeader(index, _) => *index > above,
                 ServerBehavior::Hang => false,
-                ServerBehavior::Fallback(..) => true,
+                ServerBehavior::Fallback(..) | ServerBehavior::Partial(_) => true,
                 ServerBehavior::Unreachable | ServerBehavior::NoLeader | ServerBehavior::Deny => {
                     true
                 }
@@ -113,6 +115,10 @@ impl RpcClient for ScriptedServers {
                     let meta =
                         AnswerMeta { index: 1, mirrored: true, served, ..AnswerMeta::default() };
                     return Ok(Answer { outcome: AnswerOutcome::Found, meta, body: body.into() });
+                }
+                ServerBehavior::Partial(body) => {
+                    let meta = AnswerMeta { index: 1, partial: true, ..AnswerMeta::default() };
+                    return Ok(Answer { meta, ..Answer::plain(body) });
                 }
                 ServerBehavior::NoLeader => return Err(RpcError::NoLeader),
                 ServerBehavior::Deny => return Err(RpcError::token_not_found()),
@@ -285,18 +291,21 @@ async fn cached_lookup_is_refreshed_by_one_query() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn rebuilt_servers_get_time_to_fill_their_catalog() {
+async fn cached_instances_outlast_the_partial_answers_of_rebuilt_servers() {
     let rig = LookupFixture::start();
-    let instances = format!("[{}]", row("n1", "web"));
-    rig.servers.answer(50, &instances);
+    let all = format!("[{},{}]", row("n1", "web"), row("n2", "web"));
+    let first = format!("[{}]", row("n1", "web"));
+    rig.servers.answer(50, &all);
     rig.get(stale("web")).await;
-    rig.servers.disconnect();
-    sleep(60 * SECOND).await;
 
-    rig.servers.answer(3, "[]");
-    assert_eq!(rig.get(stale("web")).await.0, instances);
-    sleep(20 * SECOND).await;
-    assert_eq!(rig.get(stale("web")).await.0, "[]");
+    rig.servers.behavior.send_replace(ServerBehavior::Partial(first.clone()));
+    let current = LookupRequest { consistency: Consistency::Default, ..stale("web") };
+    assert_eq!(rig.get(current).await.0, first, "this caller does not accept the cache");
+    assert_eq!(rig.get(stale("web")).await.0, all);
+    assert_eq!(rig.get(stale("db")).await.0, first, "nothing better is cached");
+
+    rig.servers.answer(3, &first);
+    assert_eq!(rig.get(stale("web")).await.0, first);
 }
 
 #[tokio::test(start_paused = true)]

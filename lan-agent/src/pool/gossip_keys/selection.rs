@@ -73,6 +73,9 @@ fn configured(setting: Option<&Text>) -> IndexedKeys {
 #[derive(Debug)]
 pub(super) struct KeySelection {
     pub(super) current: IndexedKeys,
+    /// Whether the last change went back to an earlier index and to another primary key. This node may have had that
+    /// key until then, if it has missed its removal.
+    pub(super) is_reverted: bool,
     /// The setting `encrypt`.
     setting: Option<Text>,
     /// Since when the servers have an earlier index.
@@ -81,7 +84,7 @@ pub(super) struct KeySelection {
 
 impl KeySelection {
     pub(super) fn new(current: IndexedKeys, setting: Option<Text>) -> Self {
-        Self { current, setting, earlier_since: None }
+        Self { current, is_reverted: false, setting, earlier_since: None }
     }
 
     /// Takes the keys that a server reports into account.
@@ -104,6 +107,8 @@ impl KeySelection {
             }
         }
         self.earlier_since = None;
+        self.is_reverted =
+            valid.index < self.current.index && valid.keys.first() != self.current.keys.first();
         self.current = valid;
         Selected::Reported
     }
@@ -218,6 +223,23 @@ mod tests {
         let setting = keys(0, &["setting"]);
         assert_eq!(selected(&current, &unknown, Unreached), [current, setting.clone()]);
         assert_eq!(selected(&setting, &unknown, Unreached)[1], setting);
+    }
+
+    #[test]
+    fn an_earlier_primary_key_counts_as_reverted() {
+        for (current, rebuilt, expected) in [
+            (keys(9, &["b"]), keys(0, &["a"]), true),
+            (keys(8, &["b", "a"]), keys(0, &["a"]), true),
+            (keys(9, &["b"]), keys(0, &["b"]), false),
+            (keys(0, &["b"]), keys(0, &["a"]), false),
+        ] {
+            let mut selection = KeySelection::new(current, None);
+            let start = Instant::now();
+            for now in [start, start + EARLIER_INDEX_AFTER] {
+                selection.consider(&rebuilt, Unreached, now);
+            }
+            assert_eq!((selection.current, selection.is_reverted), (rebuilt, expected));
+        }
     }
 
     #[test]

@@ -161,6 +161,7 @@ fn request(index: Option<u64>) -> RpcRequest {
         trace_id: TraceId(Uuid::from_u128(1)),
         request_id: RequestId(Uuid::from_u128(2)),
         author: Default::default(),
+        known_cluster: None,
         agent: Default::default(),
         deadline: Instant::now() + Duration::from_secs(60),
         operation: Operation::StatusLeader,

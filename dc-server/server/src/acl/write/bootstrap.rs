@@ -3,7 +3,7 @@
 //! It can be created once, by anyone. If it is lost, an operator proves access to the leader's disk:
 //! the rejected request names the reset index, and a file in the data directory with this index
 //! permits to create another one. The file is deleted before it is used, so that it can't take
-//! effect again after a backup was restored.
+//! effect again after a backup was restored. The index 0 permits a first bootstrap although another datacenter may have tokens.
 
 use std::{io, path::Path};
 
@@ -25,10 +25,11 @@ use super::{WriteContext, new_id, token::check_new_id};
 const RESET_FILE: &str = "acl-bootstrap-reset";
 
 /// Returns the command that creates the first management token. `body` is empty or contains its
-/// secret. `data_dir` is `None` for servers that store nothing.
+/// secret. `obstacle` says why a first bootstrap needs the file, too. `data_dir` is `None` for servers that store nothing.
 pub async fn prepare(
     body: &str,
     cx: WriteContext<'_>,
+    obstacle: Option<String>,
     data_dir: Option<&Path>,
     random: &mut StdRng,
 ) -> Result<WriteOp, RpcError> {
@@ -37,13 +38,20 @@ pub async fn prepare(
         Some(Value::String(secret)) => check_new_id(secret, "BootstrapSecret", cx)?,
         _ => new_id(random).to_string().into(),
     };
-    let reset_index = match cx.acl.reset_index() {
-        None => 0,
-        Some(expected) => match data_dir {
-            Some(data_dir) => use_reset_file(&data_dir.join(RESET_FILE), expected).await?,
-            None => return Err(no_longer_allowed(expected)),
-        },
+
+    let reset_index = cx.acl.reset_index().unwrap_or(0);
+    let refusal = match cx.acl.reset_index() {
+        Some(index) => Some(no_longer_allowed(index)),
+        None => obstacle.map(|obstacle| not_allowed_yet(&obstacle)),
     };
+    match (refusal, data_dir) {
+        (None, _) => {}
+        (Some(refusal), None) => return Err(refusal),
+        (Some(refusal), Some(dir)) => {
+            use_reset_file(&dir.join(RESET_FILE), reset_index, refusal).await?
+        }
+    }
+
     let description = "Bootstrap Token (Global Management)";
     let token = management_token(Secret::new(secret), description, cx.now_ms, random);
     Ok(WriteOp::bootstrap_acl(&token, reset_index))
@@ -82,15 +90,15 @@ fn management_token(
     })
 }
 
-/// Reads and deletes the file. Fails if it does not contain the expected index.
-async fn use_reset_file(path: &Path, expected: u64) -> Result<u64, RpcError> {
+/// Reads and deletes the file. Fails if it does not contain the expected index, and with `refusal` if there is none.
+async fn use_reset_file(path: &Path, expected: u64, refusal: RpcError) -> Result<(), RpcError> {
     let text = match fs::read(path).await.map(text::decode) {
         Ok(text) => text,
         Err(error) => {
             if error.kind() != io::ErrorKind::NotFound {
                 warn!(path = %path.display(), %error, "could not read the reset index for the ACL bootstrap");
             }
-            return Err(no_longer_allowed(expected));
+            return Err(refusal);
         }
     };
     match text.trim().parse::<u64>() {
@@ -104,8 +112,14 @@ async fn use_reset_file(path: &Path, expected: u64) -> Result<u64, RpcError> {
     }
     fs::remove_file(path)
         .await
-        .map_err(|error| RpcError::Failed(format!("cannot delete {}: {error}", path.display())))?;
-    Ok(expected)
+        .map_err(|error| RpcError::Failed(format!("cannot delete {}: {error}", path.display())))
+}
+
+fn not_allowed_yet(obstacle: &str) -> RpcError {
+    RpcError::Denied(format!(
+        "Permission denied: ACL bootstrap not allowed, because {obstacle}. Use an existing token once it has been copied. \
+         If the other datacenters are lost for good, write 0 to the file {RESET_FILE} in the data directory of the leader"
+    ))
 }
 
 fn no_longer_allowed(reset_index: u64) -> RpcError {

@@ -354,13 +354,31 @@ fn an_agent_gets_the_same_token_again() {
 }
 
 #[tokio::test]
+async fn a_first_bootstrap_with_an_obstacle_needs_the_reset_index_0() {
+    let dc = TestDatacenter::new(true);
+    let dir = tempfile::tempdir().unwrap();
+    let mut random = StdRng::seed_from_u64(5);
+    let mut bootstrap = async || {
+        let obstacle = Some("dc2 does not answer".to_owned());
+        bootstrap::prepare("", dc.context(), obstacle, Some(dir.path()), &mut random).await
+    };
+
+    let refusal = bootstrap().await.unwrap_err().to_string();
+    assert!(refusal.contains("dc2 does not answer") && refusal.contains("write 0"), "{refusal}");
+    std::fs::write(dir.path().join("acl-bootstrap-reset"), "0\n").unwrap();
+    bootstrap().await.unwrap();
+    assert!(bootstrap().await.is_err(), "the file permits one bootstrap");
+}
+
+#[tokio::test]
 async fn bootstrap_is_repeated_only_with_the_reset_index_on_the_leaders_disk() {
     let mut dc = TestDatacenter::new(true);
     let dir = tempfile::tempdir().unwrap();
     let mut random = StdRng::seed_from_u64(5);
     let secret = "45a3bd52-07c7-47a4-52fd-0745e0cfe967";
     let body = json!({ "BootstrapSecret": secret }).to_string();
-    let op = bootstrap::prepare(&body, dc.context(), Some(dir.path()), &mut random).await.unwrap();
+    let op =
+        bootstrap::prepare(&body, dc.context(), None, Some(dir.path()), &mut random).await.unwrap();
     let token = dc.apply(&op);
     assert_eq!(
         (text(&token, "SecretID"), text(&token, "Description")),
@@ -372,7 +390,7 @@ async fn bootstrap_is_repeated_only_with_the_reset_index_on_the_leaders_disk() {
     );
 
     let mut repeat = async |dc: &TestDatacenter| {
-        bootstrap::prepare("", dc.context(), Some(dir.path()), &mut random).await
+        bootstrap::prepare("", dc.context(), None, Some(dir.path()), &mut random).await
     };
     let file = dir.path().join("acl-bootstrap-reset");
     for (content, expected) in [

@@ -20,9 +20,6 @@ use uuid::Uuid;
 
 use super::{Prepared, WriteContext, check_same_id, grants, new_id, set};
 
-/// Description of tokens that servers create for agents.
-const AUTO_CONFIG: &str = "auto_config";
-
 /// Limits for the lifetime of tokens that expire, as in Consul.
 const TTL_MIN: Duration = Duration::from_secs(60);
 const TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -84,7 +81,7 @@ pub fn prepare_agent_token(
 ) -> Result<Prepared, RpcError> {
     let identity = NodeIdentity { node_name: node.clone(), datacenter: datacenter.as_str().into() };
     let token = Token {
-        description: AUTO_CONFIG.into(),
+        description: acl_record::AUTO_CONFIG.into(),
         grants: Grants { node_identities: vec![identity], ..Grants::default() },
         local: true,
         ..Token::default()

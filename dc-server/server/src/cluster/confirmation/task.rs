@@ -23,7 +23,7 @@ use state::{
     command::support::{CommandGroup, SYNC_FAILURES_REVISION},
 };
 use tokio::time::{Instant, timeout};
-use topology::{NodeRole, PoolMember};
+use topology::PoolMember;
 use tracing::{info, warn};
 
 use super::{
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     cluster::task::{RetryLater, attempt},
-    context::retry::RetryReason,
+    context::{all_servers_know, retry::RetryReason},
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -214,7 +214,7 @@ impl Shared {
             marks.retain(|(node, _)| is_marked(node));
         }
         let mut failures = changed_sync_failures(&state, &members);
-        if !all_know(&members, SYNC_FAILURES_REVISION) {
+        if !all_servers_know(&members, SYNC_FAILURES_REVISION) {
             failures.retain(|(_, failure)| failure.is_none());
         }
         drop(state);
@@ -235,18 +235,7 @@ impl Shared {
 }
 
 fn all_know_marks(members: &[PoolMember]) -> bool {
-    all_know(members, 1)
-}
-
-/// Tells whether the servers know this revision of the commands. Servers outside the pool do not count: after a cold start,
-/// some of them may be missing.
-fn all_know(members: &[PoolMember], revision: u32) -> bool {
-    let mut servers =
-        members.iter().filter(|it| it.is_alive() && it.profile.role == NodeRole::Server);
-    servers.all(|server| {
-        let tag = server.profile.tags.get(CommandGroup::Confirmation.tag());
-        tag.and_then(|known| known.parse::<u32>().ok()).is_some_and(|known| known >= revision)
-    })
+    all_servers_know(members, 1)
 }
 
 fn log_sync_failures(failures: &[(Text, Option<SyncFailure>)]) {

@@ -4,31 +4,20 @@
 //! who has rebuilt it only wants its keys back: the other datacenters have newer global records, and the
 //! snapshot would make revoked tokens valid again everywhere.
 
-use std::time::Duration;
-
 use api::{
     acl::ANONYMOUS_ACCESSOR,
     acl_record::{AclDefinition, TOKEN, builtin},
     catalog::Text,
-    rpc::{
-        Operation, RecordRead, RpcRequest,
-        snapshot::{ChangedRecord, GlobalChanges, GlobalOutcome},
-    },
+    rpc::snapshot::{ChangedRecord, GlobalChanges, GlobalOutcome},
 };
+use raft::RaftError;
 use state::{
     ReplicatedState,
-    record_table::{Record, RecordDefinition, RecordTable, RecordText},
+    record_table::{Record, RecordDefinition, RecordTable},
 };
-use tokio::time::{Instant, sleep};
-use topology::Datacenter;
 
-use super::{RETRY_INTERVAL, Snapshots};
-
-/// Maximum wait for the other datacenters to restore the global records. Their replication retries about
-/// every 10 seconds after a long outage.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
-
-type RemoteTable = RecordTable<RecordText>;
+use super::Snapshots;
+use crate::federation::primary::replication::recovery::RemoteCopies;
 
 impl Snapshots {
     /// Returns what restoring a snapshot in the primary datacenter does to the global records.
@@ -37,8 +26,7 @@ impl Snapshots {
         &self,
         snapshot: &ReplicatedState,
         is_forced: bool,
-        deadline: Instant,
-    ) -> GlobalChanges {
+    ) -> Result<GlobalChanges, RaftError> {
         let view = self.context.raft.view();
         // Snapshots of Consul have no time of creation.
         let created_ms = snapshot.clock().created_ms();
@@ -50,7 +38,7 @@ impl Snapshots {
             if changes.incomplete {
                 changes.outcome = GlobalOutcome::Kept;
             } else {
-                (changes.outcome, changes.incomplete) = self.wait_for_recovery(deadline).await;
+                (changes.outcome, changes.incomplete) = self.recover().await?;
             }
         }
 
@@ -58,60 +46,27 @@ impl Snapshots {
         add_changes(&mut changes, snapshot.acl().global(), current.acl().global(), describe);
         add_changes(&mut changes, snapshot.config_entries(), current.config_entries(), |_| None);
         correct_builtins(&mut changes, snapshot, &current);
-        changes
+        Ok(changes)
     }
 
-    /// Waits until this rebuilt primary has the global records of the other datacenters, which restore each
-    /// table separately. Returns the outcome of a restore, and whether records may still be missing.
-    async fn wait_for_recovery(&self, deadline: Instant) -> (GlobalOutcome, bool) {
-        // The restore needs the rest of the time.
-        let now = Instant::now();
-        let until = now + RECOVERY_TIMEOUT.min(deadline.saturating_duration_since(now) / 2);
-
-        let read_acl = Operation::Read(RecordRead::AclReplicate { known_deletions: None });
-        let (Some(entries), Some(acl)) = tokio::join!(
-            self.remote_tables(Operation::CONFIG_REPLICATE),
-            self.remote_tables(read_acl)
-        ) else {
-            return (GlobalOutcome::Kept, true);
-        };
-
-        let view = self.context.raft.view();
-        let is_unused = view.load().config_entries().is_empty()
-            && view.load().acl().global().is_empty()
-            && entries.iter().chain(&acl).all(|table| table.is_empty());
-        let is_only_datacenter = entries.is_empty();
-        if is_only_datacenter || is_unused {
-            return (GlobalOutcome::Undone, false);
+    /// Copies the global records of the other datacenters to this rebuilt primary. Returns the outcome of a restore, and
+    /// whether records may still be missing.
+    async fn recover(&self) -> Result<(GlobalOutcome, bool), RaftError> {
+        let copies = RemoteCopies::fetch(&self.context).await;
+        copies.merge(&self.context).await?;
+        if !copies.silent().is_empty() {
+            return Ok((GlobalOutcome::Kept, true));
         }
 
-        let is_recovered = || {
-            let state = view.load();
-            entries.iter().all(|table| has_caught_up(state.config_entries(), table))
-                && acl.iter().all(|table| has_caught_up(state.acl().global(), table))
+        let state = self.context.raft.view().load();
+        let is_unused = state.config_entries().is_empty() && state.acl().global().is_empty();
+        let is_only_datacenter = copies.answered() == 0;
+        let outcome = if is_only_datacenter || is_unused {
+            GlobalOutcome::Undone
+        } else {
+            GlobalOutcome::Kept
         };
-        while !is_recovered() {
-            if Instant::now() >= until {
-                return (GlobalOutcome::Kept, true);
-            }
-            sleep(RETRY_INTERVAL).await;
-        }
-        (GlobalOutcome::Kept, false)
-    }
-
-    /// Reads a table from every other datacenter. Returns `None` if one of them does not send it.
-    async fn remote_tables(&self, read: Operation) -> Option<Vec<RemoteTable>> {
-        let context = &self.context;
-        let remote = context.remote_datacenters();
-        let request = |dc: &Datacenter| RpcRequest {
-            dc: Some(dc.clone()),
-            ..context.internal_request(read.clone())
-        };
-        let answers = context.ask_datacenters(&remote, request).await;
-        answers
-            .into_iter()
-            .map(|(_, answer)| RemoteTable::decode(&answer.ok()?.body).ok())
-            .collect()
+        Ok((outcome, false))
     }
 
     /// Returns whether another datacenter is lost, or this server has yet to join the federation.
@@ -120,17 +75,6 @@ impl Snapshots {
         let remote = self.context.remote_datacenters();
         (self.joins_wan && remote.is_empty()) || remote.iter().any(|dc| federation.is_lost(dc))
     }
-}
-
-/// Returns whether `local` reflects every change in `remote`, or a later change of the same record.
-fn has_caught_up<D: RecordDefinition>(local: &RecordTable<D>, remote: &RemoteTable) -> bool {
-    let has_records = remote.all().all(|record| {
-        local.latest_change(&record.key()).is_some_and(|change| change.time >= record.modified)
-    });
-    let has_deletions = remote.deletions().all(|(key, time)| {
-        local.get(&key.kind, &key.name).is_none_or(|record| record.modified >= *time)
-    });
-    has_records && has_deletions
 }
 
 /// Built-in records exist without being stored, so they are never created or deleted. But the anonymous

@@ -9,8 +9,8 @@ use std::time::Duration;
 use api::catalog::Text;
 use state::{ReplicatedState, catalog::Catalog};
 
-/// Maximum time that the previous state is kept. Agents of earlier versions compare their services with
-/// the catalog every minute, and every two minutes in large datacenters.
+/// Maximum time that the previous state is kept, unless the datacenter says that its agents have yet to register. Servers of
+/// earlier versions never say so. Their agents compare their services with the catalog at least every two minutes.
 pub const KEEP_PREVIOUS_MAX: Duration = Duration::from_secs(120);
 
 /// Returns the new state, with what it still lacks of the previous one.

@@ -281,6 +281,7 @@ impl MirrorTask {
             }
         }
 
+        self.mirror.is_partial.store(meta.partial, Ordering::Relaxed);
         let has_leader = meta.known_leader.unwrap_or_default();
         let outcome = self.apply(batch, direct, (as_of, has_leader))?;
         if direct {
@@ -374,14 +375,14 @@ impl MirrorTask {
 
     /// Publishes the replica together with what it lacks of the previous state, or ends that if it lacks little.
     fn publish_rebuilt(&mut self, rebuild: Rebuild, wake: Option<WakeScope>) {
-        let Mirror { view, exact, keys_as_of_us, .. } = &*self.mirror;
+        let Mirror { view, exact, keys_as_of_us, is_partial, .. } = &*self.mirror;
         let state = self.replica.state();
         if let Some(wake) = &wake {
             publish_to(exact, state.clone(), wake);
         }
-        if rebuilt::is_complete(&rebuild.previous, &state)
-            || rebuild.since.elapsed() >= rebuilt::KEEP_PREVIOUS_MAX
-        {
+        let is_over = !is_partial.load(Ordering::Relaxed)
+            && rebuild.since.elapsed() >= rebuilt::KEEP_PREVIOUS_MAX;
+        if is_over || rebuilt::is_complete(&rebuild.previous, &state) {
             view.replace(state);
             keys_as_of_us.store(0, Ordering::Relaxed);
             return;

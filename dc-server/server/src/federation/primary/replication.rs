@@ -12,9 +12,13 @@
 //! needs no saved progress. The tables are replicated independently of each other ([`follower`]).
 //!
 //! A primary that was rebuilt, or restored from an old backup, gets the lost changes back from the
-//! secondary datacenters. Until it has accepted them, nothing is copied from it.
+//! secondary datacenters. Until it has accepted them, nothing is copied from it. A datacenter that knows of its rebuild
+//! does not wait for that, or for the primary: it asks all datacenters ([`recovery`]).
+
+pub(crate) mod recovery;
 
 mod follower;
+mod merged_tokens;
 mod plan;
 mod table;
 

@@ -88,6 +88,7 @@ fn report() -> FederationReport {
         removals: Arc::new(vec![removal("dc8", false), removal("dc9", true)]),
         refused_servers: vec![(8, rival())],
         rejections: BTreeMap::new(),
+        has_joined_all: false,
         failed_joins: BTreeMap::from([("wan.example:8302".to_owned(), "timed out".to_owned())]),
         matrix: Arc::new(Matrix { rows: BTreeMap::from([(dc1.clone(), reported)]) }),
         row_ages: BTreeMap::from([(dc1, Duration::from_secs(3))]),

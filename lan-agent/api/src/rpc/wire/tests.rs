@@ -40,6 +40,7 @@ fn request(operation: Operation) -> RpcRequest {
         request_id: RequestId(Uuid::from_u128(2)),
         author: Default::default(),
         agent: Default::default(),
+        known_cluster: None,
         deadline: now() + Duration::from_secs(10),
         operation,
     }
@@ -188,6 +189,7 @@ fn answer_encoding_is_stable() {
         lock_fence: None,
         body_digest: None,
         unconfirmed: false,
+        partial: false,
     };
     let found = Answer { outcome: AnswerOutcome::Found, meta, body: Bytes::from_static(b"[]") };
     expect![[r#"
@@ -552,7 +554,8 @@ proptest! {
             trace_id: TraceId(Uuid::from_u128(ids.0)),
             request_id: RequestId(Uuid::from_u128(ids.1)),
             author: Default::default(),
-        agent: Default::default(),
+            agent: Default::default(),
+            known_cluster: None,
             deadline: began + Duration::from_millis(left_ms),
             operation,
         };
@@ -598,8 +601,9 @@ proptest! {
             parts,
             filtered: !mirrored,
             lock_fence: known_leader.map(|_| index),
-body_digest: None,
+            body_digest: None,
             unconfirmed: false,
+            partial: false,
         };
         let answer = Answer { outcome: AnswerOutcome::Absent, meta, body: body.into() };
         prop_assert_eq!(decode_reply(encode_reply(&Ok(answer.clone()))), Ok(answer));

@@ -148,7 +148,8 @@ impl<'a> PrimaryFollower<'a> {
             self.wait_for_take_over().await?;
         }
         let Response { comparison, index, len } = self.fetch().await?;
-        let Comparison { plan: SyncPlan { pull, push }, acl_indexes } = comparison;
+        let Comparison { plan: SyncPlan { pull, push }, acl_indexes, merged_tokens } = comparison;
+        super::merged_tokens::record(self.context.server, merged_tokens).await?;
         self.restore_primary(&push).await?;
         let is_first = !self.context.server.raft.view().load().has_replicated(self.table.into());
         if is_first && pull.iter().count() > 1 {

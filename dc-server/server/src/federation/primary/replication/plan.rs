@@ -128,6 +128,25 @@ pub(super) fn plan<D: RecordDefinition>(
     SyncPlan { pull, push }
 }
 
+/// Returns the changes of any other datacenter that are later than those here. Unlike [`plan`], it never concludes anything
+/// from a record that the other datacenter lacks.
+pub(super) fn later_changes<D: RecordDefinition>(
+    local: &RecordTable<D>,
+    remote: &PrimaryTable,
+) -> ChangeBatches {
+    let mut batches = ChangeBatches::default();
+    for key in record_keys(remote) {
+        let later = remote.latest_change(&key).filter(|theirs| match local.latest_change(&key) {
+            Some(ours) => ours.time < theirs.time,
+            None => !local.may_have_forgotten(theirs.time),
+        });
+        if let Some(change) = later {
+            batches.add(remote, &key, change);
+        }
+    }
+    batches
+}
+
 /// Returns the records that the primary only has because it has lost their deletion, and whose
 /// deletion this datacenter has forgotten.
 ///
@@ -226,7 +245,10 @@ fn is_bootstrap_default(ours: Change, theirs: Change) -> bool {
 }
 
 /// Tells whether the tables have a record that was created by the same write.
-fn shares_history<D: RecordDefinition>(local: &RecordTable<D>, primary: &PrimaryTable) -> bool {
+pub(super) fn shares_history<D: RecordDefinition>(
+    local: &RecordTable<D>,
+    primary: &PrimaryTable,
+) -> bool {
     let is_there = |record: &Record<D>| {
         let found = primary.get(record.definition.kind(), record.definition.name());
         // Configured records may have equal indexes by chance.

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use api::{
     acl_record::{self, AclDefinition},
+    catalog::Text,
     config_entry::ConfigEntryDefinition,
-    rpc::{Operation, RecordRead, RecordWrite},
+    rpc::{Answer, Operation, RecordRead, RecordWrite},
 };
 use bytes::Bytes;
 use state::{
@@ -15,7 +16,10 @@ use state::{
 };
 use topology::Datacenter;
 
-use super::plan::{self, InvalidResponse, SyncPlan, TableOrigin, plan};
+use super::{
+    merged_tokens,
+    plan::{self, InvalidResponse, PrimaryTable, SyncPlan, TableOrigin, plan},
+};
 use crate::metrics::{AclReplicationMetrics, ConfigReplicationMetrics, ReplicationMetrics};
 
 /// Lowest throughput at which a transfer of the largest table succeeds, in bytes per second.
@@ -34,6 +38,8 @@ pub(super) struct Comparison {
     pub(super) plan: SyncPlan,
     /// The primary's indexes of policies, roles and tokens; `None` for other tables.
     pub(super) acl_indexes: Option<[u64; 3]>,
+    /// The result of [`merged_tokens::find`].
+    pub(super) merged_tokens: Vec<Text>,
 }
 
 impl From<ReplicatedTable> for ReplicatedRecords {
@@ -114,6 +120,16 @@ impl ReplicatedTable {
         }
     }
 
+    /// Parses the response to [`Self::read`].
+    pub(super) fn parse(self, answer: &Answer) -> Result<PrimaryTable, InvalidResponse> {
+        match self {
+            ReplicatedTable::ConfigEntries => {
+                plan::parse_config_entries(&Default::default(), &answer.body, answer.meta.index)
+            }
+            ReplicatedTable::Acl => plan::parse(&answer.body),
+        }
+    }
+
     /// Compares the primary's response with the table of this datacenter. `index` is the index of
     /// the response.
     pub(super) fn compare(
@@ -127,13 +143,14 @@ impl ReplicatedTable {
             ReplicatedTable::ConfigEntries => {
                 let local = state.config_entries();
                 let plan = plan(local, origin, &plan::parse_config_entries(local, body, index)?);
-                Ok(Comparison { plan, acl_indexes: None })
+                Ok(Comparison { plan, acl_indexes: None, merged_tokens: Vec::new() })
             }
             ReplicatedTable::Acl => {
                 let primary = plan::parse_with(state.acl().global(), body)?;
                 let plan = plan(state.acl().global(), origin, &primary);
                 let indexes = acl_record::GLOBAL_KINDS.map(|kind| primary.index_of_kind(kind));
-                Ok(Comparison { plan, acl_indexes: Some(indexes) })
+                let merged_tokens = merged_tokens::find(state, &primary);
+                Ok(Comparison { plan, acl_indexes: Some(indexes), merged_tokens })
             }
         }
     }

@@ -173,7 +173,8 @@ fn body_end(code: &[u8], from: usize) -> usize {
             b'{' => braces += 1,
             b'}' => {
                 braces = braces.saturating_sub(1);
-                if braces == 0 {
+                // A pattern among the parameters has braces, too.
+                if braces == 0 && others == 0 {
                     return from + offset + 1;
                 }
             }
@@ -334,6 +335,12 @@ mod tests {
     fn functions_span_their_bodies() {
         let found = source("trait T { fn none(&self); }\nfn some(f: fn(u8) -> u8)\n{\n  {}\n}\n");
         assert_eq!(found.functions(), [Function { name: "some".to_owned(), lines: 2..6 }]);
+    }
+
+    #[test]
+    fn a_pattern_among_the_parameters_does_not_end_a_function() {
+        let found = source("fn some(Pair { a, b }: Pair) {\n  a + b\n}\n");
+        assert_eq!(found.functions(), [Function { name: "some".to_owned(), lines: 1..4 }]);
     }
 
     #[test]

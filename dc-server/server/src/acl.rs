@@ -11,7 +11,6 @@ pub mod global_logins;
 pub mod login;
 pub mod maintenance;
 pub mod read;
-pub mod replication_status;
 pub mod requests;
 pub mod write;
 

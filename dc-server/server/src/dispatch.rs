@@ -59,7 +59,7 @@ use self::{
     route::{LeaderStatus, Origin, Route, RouteContext},
 };
 use crate::{
-    acl::{login::KeySets, replication_status::ReplicationStatus, requests::AclRequests},
+    acl::{login::KeySets, requests::AclRequests},
     cluster::{
         autopilot::health::AutopilotHandle,
         confirmation::task::NodeConfirmation,
@@ -86,6 +86,7 @@ use crate::{
     },
     mesh::{MeshConfig, requests::MeshRequests, traffic::TrafficTable},
     metrics::RouteMetrics,
+    replication::status::ReplicationStatus,
 };
 
 /// Maximum wait for a new leader before the route is decided again.
@@ -202,7 +203,9 @@ impl Dispatcher {
         let exported = RequestSpan::operation(&request, &origin);
         // Boxed: it has some KiB, and each function that takes a future copies it.
         let answer = Box::pin(self.answer(&request, origin)).instrument(span);
-        let mut answer = exported.run(answer, SpanResult::of_operation).await;
+        let answer = exported.run(answer, SpanResult::of_operation).await;
+        let mut answer =
+            answer.map_err(|error| self.context.doubt_unknown_datacenter(&request, error));
         self.context.explain_local_token(&request, &mut answer);
         if let (Some(dc), Ok(answer)) = (remote, &answer) {
             let usage = self.lookups.usage();

@@ -6,7 +6,7 @@
 //! warnings      what only this server knows to be wrong, for `causeway status`
 //! diagnosis     tests the paths to the other servers, and says what to do
 //! mirror/       local copies of the catalogs of other datacenters
-//! primary/      promotion of the primary datacenter, replication of its records
+//! primary/      promotion of the primary datacenter
 //! removal       removed datacenters, on disk; roster: the addresses of remote servers, on disk
 //! lost_members  the members of lost datacenters, on disk
 //! coordinates   distances between the datacenters

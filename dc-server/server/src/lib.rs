@@ -11,6 +11,7 @@
 //! mesh/         the CA of the service mesh, intentions, reports of proxies
 //! cluster/      duties of the leader, bootstrap/, autopilot/, keyring/, sessions/, snapshots/
 //! acl/          tokens, policies, roles, login/
+//! replication/  keeps configuration entries and global ACLs identical in all datacenters
 //!
 //! context/      what all features need: datacenter, time, Raft, access, forwarding
 //! query/        reads of the state, in Consul's format; blocking queries
@@ -27,5 +28,6 @@ pub mod federation;
 pub mod mesh;
 pub mod metrics;
 pub mod query;
+pub mod replication;
 
 mod swept_map;

@@ -9,7 +9,7 @@ use lan_agent::{
 };
 use raft::Raft;
 use server::{
-    acl::{maintenance::AclMaintenance, replication_status::ReplicationStatus},
+    acl::maintenance::AclMaintenance,
     cluster::{
         autopilot::health::AutopilotHandle, bootstrap::agreement::BootstrapAgreement, confirmation,
         leader_loss, sessions::task,
@@ -28,6 +28,7 @@ use server::{
     mesh::task::CaRenewal,
     metrics::RaftMetrics,
     query::{QueryEngine, link_replies::LinkReplies},
+    replication::status::ReplicationStatus,
 };
 use transport::{LinkEndpoint, Listener};
 use wan_federation::{Federation, Runner};

@@ -10,7 +10,6 @@ use lan_agent::{
 };
 use raft::Raft;
 use server::{
-    acl::replication_status::ReplicationStatus,
     cluster::{id::ClusterId, rebuild::task::RebuildTask},
     context::primary::PromotionRequest,
     dispatch::server_agent::ServerAgent,
@@ -21,10 +20,11 @@ use server::{
     federation::{
         lost_members,
         mirror::{self, MIRRORS_TAG, Mirrors, policy::StalenessLimits, task::MirrorPuller},
-        primary::{PRIMARY_TAG, replication::RecordReplicator, task::PromotionTask},
+        primary::{PRIMARY_TAG, task::PromotionTask},
         removal::RemovalStore,
         roster::WanRoster,
     },
+    replication::{RecordReplicator, status::ReplicationStatus},
 };
 use state::command::support::CommandGroup;
 use tokio::sync::mpsc;

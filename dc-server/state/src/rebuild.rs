@@ -10,6 +10,7 @@
 //!
 //! Each part only moves forward, and a cluster is rebuilt at most once. So a repeated or late step changes nothing.
 
+use api::rpc::rebuild::ClusterSize;
 use serde::{Deserialize, Serialize};
 
 use crate::{ReplicatedState, restore::RestoreScope};
@@ -26,8 +27,8 @@ pub struct RebuildRecord {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebuild {
-    /// Whether the earlier cluster is known to have had other datacenters.
-    pub is_federated: bool,
+    /// The most that anyone has reported about the earlier cluster.
+    pub earlier: ClusterSize,
     pub global_records: GlobalRecords,
     pub agents: AgentProgress,
     /// Whether the keys, prepared queries and local tokens are neither restored nor accepted as lost.
@@ -70,9 +71,7 @@ pub enum GossipKeyState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RebuildStep {
-    Begin {
-        is_federated: bool,
-    },
+    Begin(ClusterSize),
     GlobalRecords(GlobalRecords),
     Agents(AgentProgress),
     RevertGossipKey,
@@ -88,8 +87,8 @@ impl ReplicatedState {
     }
 
     /// Returns what this cluster would lack if it learned of its rebuild now.
-    pub fn new_rebuild(&self, is_federated: bool) -> Rebuild {
-        self.rebuild.begin(is_federated)
+    pub fn new_rebuild(&self, earlier: ClusterSize) -> Rebuild {
+        self.rebuild.begin(earlier)
     }
 }
 
@@ -103,7 +102,7 @@ impl RebuildRecord {
         let before = self.rebuild;
         self.rebuild = match (before, step) {
             (Some(rebuild), step) => Some(rebuild.after(step)),
-            (None, RebuildStep::Begin { is_federated }) => Some(self.begin(is_federated)),
+            (None, RebuildStep::Begin(earlier)) => Some(self.begin(earlier)),
             (None, _) => None,
         };
         self.rebuild != before
@@ -116,9 +115,9 @@ impl RebuildRecord {
         self.rebuild = self.rebuild.map(|rebuild| rebuild.restored(scope));
     }
 
-    fn begin(&self, is_federated: bool) -> Rebuild {
+    fn begin(&self, earlier: ClusterSize) -> Rebuild {
         let empty = Rebuild {
-            is_federated,
+            earlier,
             global_records: GlobalRecords::Unknown,
             agents: AgentProgress::Registering,
             awaits_restore: true,
@@ -131,7 +130,7 @@ impl RebuildRecord {
 impl Rebuild {
     fn after(mut self, step: RebuildStep) -> Self {
         match step {
-            RebuildStep::Begin { is_federated: _ } => {}
+            RebuildStep::Begin(earlier) => self.earlier = self.earlier.merge(earlier),
             RebuildStep::GlobalRecords(records) => {
                 self.global_records = self.global_records.max(records);
             }
@@ -164,7 +163,7 @@ impl Rebuild {
 mod tests {
     use super::*;
 
-    const BEGIN: RebuildStep = RebuildStep::Begin { is_federated: true };
+    const BEGIN: RebuildStep = RebuildStep::Begin(ClusterSize { is_federated: true, clients: 2 });
 
     #[test]
     fn a_late_report_does_not_reopen_an_accepted_rebuild() {

@@ -244,10 +244,9 @@ impl Answer {
 
     /// Returns whether a lookup has found nothing.
     pub fn is_empty(&self) -> bool {
-        /// An empty list in MessagePack.
-        const NO_RECORDS: &[u8] = &[0x90];
-        self.outcome == AnswerOutcome::Absent
-            || matches!(self.body.trim_ascii(), b"" | b"[]" | b"null" | NO_RECORDS)
+        // Nothing, an empty list and an empty map, in JSON and in MessagePack.
+        const EMPTY: [&[u8]; 7] = [b"", b"null", b"[]", b"{}", &[0xc0], &[0x90], &[0x80]];
+        self.outcome == AnswerOutcome::Absent || EMPTY.contains(&self.body.trim_ascii())
     }
 
     /// Decodes the records that a lookup has found; `None` if there are none.

@@ -27,7 +27,6 @@ use raft::{
 };
 use rand::{RngExt, rngs::SmallRng};
 use server::{
-    acl::replication_status::ReplicationStatus,
     cluster::{
         autopilot::health::AutopilotHandle,
         bootstrap::{
@@ -59,10 +58,11 @@ use server::{
     },
     federation::{
         mirror::{self, MIRRORS_TAG, Mirrors, task::MirrorPuller},
-        primary::{replication::RecordReplicator, task::PromotionTask},
+        primary::task::PromotionTask,
         removal::RemovalStore,
     },
     query::{QueryEngine, blocking::WaitLimits, link_replies::LinkReplies},
+    replication::{RecordReplicator, status::ReplicationStatus},
 };
 use simulated_network::SimulatedNetwork;
 use state::autopilot::AutopilotSettings;

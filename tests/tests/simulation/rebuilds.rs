@@ -225,7 +225,8 @@ impl Story {
                 let request =
                     ApiRequest { method: method.clone(), path: &path, query, body: Bytes::new() };
                 let answer = connection.send(request, 3 * TIMEOUT).await.unwrap();
-                let (status, body) = (answer.status.as_u16(), &answer.body);
+                let status = answer.status.as_u16();
+                let body = &answer.body;
                 if !expectation.is_met(status, body) {
                     let text = String::from_utf8_lossy(&body[..body.len().min(300)]);
                     violations.lock().push(format!("{path} {parameter:?}: {status} {text}"));

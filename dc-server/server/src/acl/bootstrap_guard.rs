@@ -9,7 +9,7 @@ use api::rpc::RpcRequest;
 use state::rebuild::GlobalRecords;
 use tokio::time::{Instant, sleep};
 
-use crate::{context::Context, federation::primary::replication::recovery::RemoteCopies};
+use crate::{context::Context, replication::recovery::RemoteCopies};
 
 /// In a first installation, the other datacenters may be about to answer.
 const WAIT_MAX: Duration = Duration::from_secs(3);

@@ -20,11 +20,11 @@ use crate::{
         global_logins::GlobalLogins,
         login::{self, KeySets, LoginContext},
         read::{self, ReadContext},
-        replication_status::ReplicationStatus,
         write::{self, Prepared, WriteContext},
     },
     context::{Context, retry::RetryReason},
     query,
+    replication::status::ReplicationStatus,
 };
 
 /// Cost of listing one stored byte, expressed in encoded bytes: links get their names, and each record

@@ -16,7 +16,7 @@ use api::{
 use host::blocking::in_place;
 use raft::{RaftLeader, RaftServer, ReadConsistency};
 use state::{
-    ApplyResult, WriteOp,
+    ApplyResult, LogCommand, WriteOp,
     command::support::CommandGroup,
     restore::{ABANDONED, RestoreScope},
     snapshot::SnapshotFormatError,
@@ -182,6 +182,10 @@ impl Snapshots {
             GlobalOutcome::Kept | GlobalOutcome::NotPrimary => (RestoreScope::Secondary, None),
         };
 
+        if changes.outcome == GlobalOutcome::Kept {
+            self.apply_later_revocations().await?;
+        }
+
         // The field has come with this group of commands.
         let is_supported = self.context.raft.check_support(CommandGroup::Import).is_ok();
         let now_ms = is_supported.then(|| self.context.unix_time_ms());
@@ -199,6 +203,18 @@ impl Snapshots {
         let subject = (&self.context.home, TimelineEventKind::Restore);
         self.context.record_action(&actor, subject, text.to_owned(), "").await;
         Ok(Answer { body: json(&changes).body, ..answer })
+    }
+
+    async fn apply_later_revocations(&self) -> Result<(), RetryReason> {
+        let state = self.context.raft.view().load();
+        let Some(staged) = state.staged() else { return Ok(()) };
+        let snapshot = in_place(|| staged.state()).map_err(invalid)?;
+        let changes = global_records::later_revocations(&snapshot, &state);
+        if !changes.is_empty() {
+            info!(changes = changes.len(), "applying changes of ACLs that only the snapshot has");
+            self.context.raft.write(LogCommand::new(None, &WriteOp::AclReplicate(changes))).await?;
+        }
+        Ok(())
     }
 
     /// Checks that an uploaded snapshot is complete, and returns what restoring it does to the global

@@ -7,21 +7,18 @@
 //!
 //! What is not known yet is an error. Client agents and mirrors then answer from their caches, as during the outage.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use api::{
     catalog::{CatalogLookup, LookupSubject},
     error_text::REBUILT_WITHOUT_TOKENS,
     rpc::{
         Answer, AnswerOutcome, RpcError, RpcRequest,
-        rebuild::{ClusterFingerprint, KnownCluster},
+        rebuild::{ClusterFingerprint, ClusterSize, KnownCluster},
     },
 };
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use primitives::duration::millis;
 use state::{
     ReplicatedState,
@@ -43,15 +40,15 @@ pub struct ClusterHistory {
     remote: ArcSwap<BTreeMap<Datacenter, ClusterFingerprint>>,
     /// Notified while requests show a rebuild that the state does not have yet.
     evidence: Notify,
-    /// Whether one of these requests has said that the earlier cluster had other datacenters.
-    was_federated: AtomicBool,
+    /// What these requests have said about the earlier cluster.
+    earlier: Mutex<ClusterSize>,
 }
 
 impl ClusterHistory {
-    /// Waits for evidence of a rebuild. Returns whether the earlier cluster is known to have had other datacenters.
-    pub(crate) async fn wait_for_evidence(&self) -> bool {
+    /// Waits for evidence of a rebuild. Returns what is known about the earlier cluster.
+    pub(crate) async fn wait_for_evidence(&self) -> ClusterSize {
         self.evidence.notified().await;
-        self.was_federated.load(Relaxed)
+        *self.earlier.lock()
     }
 
     /// Forgets the datacenters that have left. A later one with the same name is a new installation.
@@ -72,7 +69,7 @@ impl Context {
         let state = self.raft.view().load();
         state.rebuild().or_else(|| {
             let earlier = known.filter(|known| self.is_earlier_cluster(known.id, &state))?;
-            Some(state.new_rebuild(earlier.is_federated))
+            Some(state.new_rebuild(earlier.size))
         })
     }
 
@@ -80,10 +77,16 @@ impl Context {
     pub(crate) fn notice_rebuild(&self, request: &RpcRequest) {
         let Some(known) = request.known_cluster else { return };
         let state = self.raft.view().load();
-        // A state without a cluster ID may also be that of a server that joins the known cluster.
-        let is_news = state.rebuild().is_none() && state.cluster().is_some();
+        let is_news = match state.rebuild() {
+            // A state without a cluster ID may also be that of a server that joins the known cluster.
+            None => state.cluster().is_some(),
+            Some(Rebuild { earlier, agents, .. }) => {
+                agents != AgentProgress::Registered && earlier.merge(known.size) != earlier
+            }
+        };
         if is_news && self.is_earlier_cluster(known.id, &state) {
-            self.history.was_federated.fetch_or(known.is_federated, Relaxed);
+            let mut earlier = self.history.earlier.lock();
+            *earlier = earlier.merge(known.size);
             self.history.evidence.notify_one();
         }
     }
@@ -107,7 +110,7 @@ impl Context {
             });
             Some(id)
         })?;
-        Some(KnownCluster { id, is_federated: true })
+        Some(KnownCluster { id, size: ClusterSize { is_federated: true, clients: 0 } })
     }
 
     /// Returns the cluster that the servers of a datacenter announce in the WAN pool, or announced before they failed.
@@ -130,6 +133,27 @@ impl Context {
             });
         }
         Ok(())
+    }
+
+    /// Keeps a rebuilt datacenter from saying that another one does not exist, only because it has not met that one yet.
+    pub(crate) fn doubt_unknown_datacenter(
+        &self,
+        request: &RpcRequest,
+        error: RpcError,
+    ) -> RpcError {
+        let is_incomplete = |rebuild: Rebuild| {
+            rebuild.global_records == GlobalRecords::Unknown
+                || rebuild.agents != AgentProgress::Registered
+        };
+        match error {
+            RpcError::NoPath { dc, .. }
+                if self.rebuild(request.known_cluster).is_some_and(is_incomplete) =>
+            {
+                let reason = format!("{} was rebuilt, and has not reached {dc} yet", self.home);
+                RpcError::NoServer { dc, reason }
+            }
+            error => error,
+        }
     }
 
     /// Marks the answer to a lookup as partial while the agents of this rebuilt datacenter register again. Fails if it
@@ -169,16 +193,19 @@ pub(crate) fn require_found(
     answer: &Answer,
 ) -> Result<(), RpcError> {
     let finds_something = match lookup.subject {
-        LookupSubject::Node(_) | LookupSubject::Service(_) | LookupSubject::Health { .. } => true,
+        LookupSubject::Nodes
+        | LookupSubject::Node(_)
+        | LookupSubject::Services
+        | LookupSubject::ServiceSummaries
+        | LookupSubject::Service(_)
+        | LookupSubject::ServiceChecks(_)
+        | LookupSubject::Health { .. }
+        | LookupSubject::State(None) => true,
         // Agents compare these with their own services and checks, in order to register them.
         LookupSubject::NodeServices(_) | LookupSubject::NodeChecks(_) => false,
         // Reverse lookups continue at the recursors.
         LookupSubject::Address(_) => false,
-        LookupSubject::Nodes
-        | LookupSubject::Services
-        | LookupSubject::ServiceSummaries
-        | LookupSubject::ServiceChecks(_)
-        | LookupSubject::State(_)
+        LookupSubject::State(Some(_))
         | LookupSubject::Query(_)
         | LookupSubject::GatewayServices(_) => false,
     };

@@ -16,7 +16,7 @@ use self::Handler::{Read, Ready, Write};
 use super::{Dispatcher, state_read::StateRead};
 use crate::{
     acl::requests::{AclChange, AclQuery},
-    cluster::{rebuild, status},
+    cluster::status,
     context::{
         Context, json,
         primary::PrimaryChange::{self, Promote},
@@ -86,6 +86,7 @@ impl Dispatcher {
         let Context { home, raft, pool, federation: wan, .. } = &*self.context;
         let gather = |wanted| run(federation.read(request, token, wanted));
         let change_primary = |change| run(federation.change_primary(request, change));
+        let exchange = |new, digest, scope| run(self.context.answer_actions(new, digest, scope));
         let change_acl = |change| run(acl.write(request, change));
 
         Ok(match &request.operation {
@@ -98,13 +99,9 @@ impl Dispatcher {
             Op::FederationStatus => gather(Status),
             Op::FederationTimeline { about, scope } => gather(Timeline(about.as_ref(), *scope)),
             Op::FederationDiagnose { addresses } => run(federation.diagnose(request, addresses)),
-            Op::FederationRemove { dc, mode } => {
-                run(federation.remove_datacenter(request, dc, *mode))
-            }
+            Op::FederationRemove { dc, mode } => run(federation.remove(request, dc, *mode)),
             Op::RemoteUsage { scope } => run(failover.usage.answer_usage(request, *scope)),
-            Op::ExchangeActions { actions, digest, scope } => {
-                run(self.context.answer_actions(actions, *digest, *scope))
-            }
+            Op::ExchangeActions { actions, digest, scope } => exchange(actions, *digest, *scope),
             Op::DrainStatus => run(failover.drains.drain_status(request, token)),
             Op::Union(union) => run(self.answer_union(request, union)),
             Op::EventFire(event) => run(cluster.fire(event)),
@@ -112,6 +109,7 @@ impl Dispatcher {
             _ if has_no_state => return Err(RpcError::NoLeader),
             Op::Read(_) => Read(StateRead::Records),
             Op::Txn { ops } if request.operation.is_read_only() => Read(StateRead::Txn(ops)),
+            Op::ReportMergedTokens { .. } => Write,
             Op::Import(ImportRequest::Authorship) => run(snapshots.authorship()),
             Op::Write(_) | Op::Txn { .. } | Op::SessionCreate(_) | Op::Import(_) => Write,
             Op::Lookup(lookup) => Read(StateRead::Lookup(lookup)),
@@ -133,12 +131,8 @@ impl Dispatcher {
             Op::CoordinateUpdate(update) => run(cluster.coordinates.write(update.clone())),
             Op::Keyring(keyring) => run(self.keyring.answer(request, keyring)),
             Op::Snapshot(snapshot) => run(snapshots.answer(request, snapshot)),
-            Op::ReportRebuild { is_federated } => {
-                run(rebuild::requests::begin(&self.context, request, *is_federated))
-            }
-            Op::AcceptWarning { warning } => {
-                run(rebuild::requests::accept(&self.context, request, *warning))
-            }
+            Op::ReportRebuild { earlier } => run(cluster.begin_rebuild(request, *earlier)),
+            Op::AcceptWarning { warning } => run(cluster.accept_warning(request, *warning)),
             Op::Feed(feed) => Read(StateRead::Feed(feed)),
             Op::FederationPromote { force } => change_primary(Promote { force: *force }),
             Op::FederationStepDown { epoch, dc } => change_primary(step_down(*epoch, dc)),

@@ -11,7 +11,7 @@ use raft::ReadConsistency;
 use state::{ApplyResult, WriteOp, txn::TxnOutcome};
 
 use super::{Dispatcher, record_access};
-use crate::{context::retry::RetryReason, federation::primary::replication, query};
+use crate::{context::retry::RetryReason, query, replication};
 
 impl Dispatcher {
     /// Writes a command to Raft for the request, as the leader.
@@ -96,6 +96,9 @@ impl Dispatcher {
                     return Ok(WriteOp::SessionCreateWithChecks { id, definition });
                 }
                 Ok(WriteOp::SessionCreate { id, definition })
+            }
+            Operation::ReportMergedTokens { accessors } => {
+                Ok(WriteOp::ReportMergedTokens { accessors: accessors.clone() })
             }
             // Their regular expressions are compiled.
             operation @ (Operation::Write(RecordWrite::ConfigSet { .. })

@@ -13,10 +13,9 @@
 //!
 //! [`task`] carries this out. A former primary that was unreachable learns of the
 //! promotion when it returns. Until then it accepts writes, which are merged afterwards
-//! ([`replication`]). [`left_behind`] names what a promotion cannot move.
+//! ([`crate::replication`]). [`left_behind`] names what a promotion cannot move.
 
 pub mod left_behind;
-pub mod replication;
 pub mod task;
 
 use topology::{Datacenter, Primary};

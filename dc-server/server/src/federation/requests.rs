@@ -70,7 +70,7 @@ pub(crate) struct FederationRequests {
 
 impl FederationRequests {
     /// Removes a datacenter, or allows it to join again. Answers when that is saved on disk.
-    pub(crate) async fn remove_datacenter(
+    pub(crate) async fn remove(
         &self,
         request: &RpcRequest,
         dc: &Datacenter,

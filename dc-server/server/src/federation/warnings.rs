@@ -19,13 +19,13 @@ use state::{
     rebuild::{AgentProgress, GlobalRecords, GossipKeyState, Rebuild},
 };
 use time::OffsetDateTime;
-use topology::MemberProfile;
+use topology::{MemberProfile, NodeName};
 
 use super::mirror::MIRRORS_TAG;
 use crate::{
-    acl::replication_status::ReplicationStatus,
     cluster::{autopilot::health::AutopilotHandle, rebuild::AgentCount},
     context::Context,
+    replication::status::ReplicationStatus,
 };
 
 /// How long a rejected certificate is reported. An agent that still has a connection only tries its new certificate once a minute.
@@ -34,8 +34,8 @@ const REJECTION_TIME: Duration = Duration::from_secs(90);
 /// A disk is low with less than this number of free bytes, if that is also less than a tenth of its size.
 const DISK_FREE_MIN: u64 = 1 << 30;
 
-/// The log of the leader names further merged tokens.
-const ACCESSORS_NAMED: usize = 10;
+/// The most tokens or agents that a warning names.
+const NAMES_MAX: usize = 10;
 
 pub(crate) struct WarningSources {
     /// `None` for servers that store nothing.
@@ -90,10 +90,10 @@ impl WarningSources {
             let state = context.raft.view().load();
             if let Some(rebuild) = state.rebuild().filter(|rebuild| rebuild.awaits_restore) {
                 let agents = AgentCount::of(&context.pool.members(), state.catalog());
-                warn(WarningKind::Rebuilt, describe_rebuild(rebuild, agents.missing));
+                warn(WarningKind::Rebuilt, describe_rebuild(rebuild, &agents, token));
             }
             if uses_reverted_gossip_key(&state) {
-                let text = "agents have given up the gossip keys that were installed with `causeway keyring`, and use the \
+                let text = "agents have given up the gossip key of the earlier cluster, and use the \
                             key in the setting encrypt of the new servers";
                 warn(WarningKind::GossipKeyReverted, text.to_owned());
             }
@@ -105,24 +105,37 @@ impl WarningSources {
     }
 }
 
-fn describe_rebuild(rebuild: Rebuild, missing_agents: usize) -> String {
+fn describe_rebuild(rebuild: Rebuild, agents: &AgentCount, token: &Authorizer) -> String {
     let global_records = match rebuild.global_records {
         GlobalRecords::Unknown => {
             "No other datacenter has sent the configuration entries and global ACLs yet"
         }
-        GlobalRecords::Lost => "No other datacenter has configuration entries or global ACLs",
+        GlobalRecords::Lost => {
+            "No other datacenter had a copy of the configuration entries, policies and global tokens"
+        }
         GlobalRecords::Copied => "Configuration entries and global ACLs were copied back",
     };
-    let agents = match (rebuild.agents, missing_agents) {
-        (AgentProgress::Registered, _) => {
+
+    let readable = agents
+        .missing
+        .iter()
+        .map(NodeName::as_str)
+        .filter(|name| token.may_read(Resource::Node, name));
+    let named = Vec::from_iter(readable.take(NAMES_MAX)).join(", ");
+    let agents = match (rebuild.agents, agents.missing.len(), agents.unseen(rebuild)) {
+        (AgentProgress::Registered, ..) => {
             "The agents have registered their services again".to_owned()
         }
-        (_, 0) => "The servers wait for agents to register their services again".to_owned(),
-        (_, 1) => "One running agent has not registered its services again".to_owned(),
-        (_, count) => format!("{count} running agents have not registered their services again"),
+        (_, 0, 0) => "The servers wait for agents to register their services again".to_owned(),
+        (_, 0, unseen) => format!(
+            "Client agents that have not joined the new servers: {unseen}. Check their retry_join"
+        ),
+        (_, missing, _) => format!(
+            "Running agents that have not registered their services again: {missing} ({named}). Check their tokens"
+        ),
     };
     format!(
-        "the keys, prepared queries, sessions and local tokens of the earlier cluster are missing. {global_records}. {agents}"
+        "the datacenter has lost its keys, prepared queries, sessions and local tokens. {global_records}. {agents}"
     )
 }
 
@@ -145,8 +158,8 @@ fn describe_merged_tokens(accessors: &[Text], token: &Authorizer) -> Option<Stri
         return Some(text);
     }
 
-    let named = Vec::from_iter(accessors.iter().take(ACCESSORS_NAMED).map(|id| &**id)).join(", ");
-    let more = if accessors.len() > ACCESSORS_NAMED { " and others" } else { "" };
+    let named = Vec::from_iter(accessors.iter().take(NAMES_MAX).map(|id| &**id)).join(", ");
+    let more = if accessors.len() > NAMES_MAX { " and others" } else { "" };
     Some(format!("{text}. Accessor IDs: {named}{more}"))
 }
 

@@ -322,53 +322,41 @@ pub(super) fn body(
         LookupSubject::Node(name) | LookupSubject::NodeServices(name) => {
             records::inventory(shown, node_instances(catalog, name, &selector))
         }
-        LookupSubject::Services => {
-            let names = names(catalog, &selector);
-            if json { json::names(&names) } else { records::write(&names) }
-        }
+        LookupSubject::Services if json => json::names(&names(catalog, &selector)),
+        LookupSubject::Services => records::write(&names(catalog, &selector)),
         LookupSubject::ServiceSummaries => summaries(home, catalog, &selector),
         LookupSubject::Service(name) => {
             let mut found = instances(catalog, name, &selector, |_| true);
             sample.apply(&mut found);
-            selector.with_destinations(catalog, name, &found, |found| {
-                if json {
-                    json::instances(view, found)
-                } else {
-                    records::instances(shown, remote, found)
-                }
+            selector.with_destinations(catalog, name, &found, |found| match format {
+                AnswerFormat::Json => json::instances(view, found),
+                AnswerFormat::Records => records::instances(shown, remote, found),
             })
         }
         LookupSubject::Health { service, passing } => {
             let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, sample.portion);
             let mut found = instances(catalog, service, &selector, is_shown);
             if !selection.no_failover {
-                prefer_confirmed(
-                    &mut found,
-                    if remote.is_some() { Trust::Remote } else { Trust::Local },
-                );
+                prefer_confirmed(&mut found, remote.map_or(Trust::Local, |_| Trust::Remote));
             }
 
-            let shown = Presentation { weight: sample.apply(&mut found), ..shown };
-            let view = json::CatalogView { presentation: shown, ..view };
-            selector.with_destinations(catalog, service, &found, |found| {
-                if json {
-                    json::health(view, found)
-                } else if ignores_checks {
-                    // The DNS interface omits instances with critical checks.
-                    records::instances(shown, remote, found)
-                } else {
-                    records::health(shown, remote, found)
+            let presentation = Presentation { weight: sample.apply(&mut found), ..shown };
+            let view = json::CatalogView { presentation, ..view };
+            selector.with_destinations(catalog, service, &found, |found| match format {
+                AnswerFormat::Json => json::health(view, found),
+                // The DNS interface omits instances with critical checks.
+                AnswerFormat::Records if ignores_checks => {
+                    records::instances(presentation, remote, found)
                 }
+                AnswerFormat::Records => records::health(presentation, remote, found),
             })
         }
         LookupSubject::GatewayServices(name) => gateways::services(catalog, name, visibility),
         LookupSubject::Query(_) => {
             return Err(RpcError::Bad("prepared queries are executed, not looked up".to_owned()));
         }
-        LookupSubject::Address(address) => {
-            // Only agents send this lookup, so there is no JSON format.
-            records::write(&residents(catalog, address, visibility))
-        }
+        // Only agents send this lookup, so there is no JSON format.
+        LookupSubject::Address(address) => records::write(&residents(catalog, address, visibility)),
         LookupSubject::NodeChecks(_)
         | LookupSubject::ServiceChecks(_)
         | LookupSubject::State(_) => {

@@ -156,10 +156,11 @@ fn explain_rebuild(names: &str, reports: &[Report<'_>]) -> (String, &'static str
     (
         format!("{names} {verb} not been restored"),
         "Applications that use this data. Keys do not exist, and only the caches of client agents answer lost prepared queries. \
-         Until the agents have registered again, a lookup that finds nothing fails.",
+         Revocations that only the lost servers knew are undone, and agents with auto_config have enrolled again.",
         html! {
             b { "Restore the last backup:" } " " (restore) ". "
-            "If there is none, run " (accept(AcceptableWarning::EmptyState, reports)) "."
+            "If there is none, run " (accept(AcceptableWarning::EmptyState, reports)) ". "
+            "Repair missing agents first: after either command, services that have not been registered again count as absent."
         },
     )
 }

@@ -30,7 +30,7 @@ use super::{
     import::ImportRequest,
     keyring::KeyringRequest,
     mesh::{CaChange, LeafRequest, TrafficReport},
-    rebuild::AcceptableWarning,
+    rebuild::{AcceptableWarning, ClusterSize},
     requirement::{
         Requirement::{Filtered, Public, Records, Server},
         exact, whole,
@@ -383,12 +383,16 @@ operations! {
         priority: Internal, needs: whole(Resource::Acl, Access::Write), len: request.written_len();
 
     /// Tells the leader that its cluster replaces an earlier one. Returns whether that is news. Used only by servers.
-    109 ReportRebuild { is_federated: bool } =>
+    109 ReportRebuild { earlier: ClusterSize } =>
         effect: Write, place: Leader, priority: Internal, needs: Server;
 
     /// `/v1/operator/accept/:warning`: ends a warning of the status. Returns `false` if the datacenter does not have it.
     110 AcceptWarning { warning: AcceptableWarning } =>
         effect: Write, place: Leader, priority: Internal, needs: warning.requirement();
+
+    /// Tells the primary datacenter that tokens from another cluster become valid in the federation. Used only by servers.
+    111 ReportMergedTokens { accessors: Vec<Text> } =>
+        effect: Write, place: Leader, priority: Internal, needs: Server;
 
     /// `/v1/operator/import`. It names all keys, and needs the permission for snapshots.
     86 Import(request: ImportRequest) =>

@@ -17,9 +17,20 @@ use crate::acl::{Access, Resource};
 pub struct KnownCluster {
     #[serde(rename = "i")]
     pub id: ClusterFingerprint,
-    /// Whether the sender knows that the cluster had other datacenters.
-    #[serde(rename = "f", default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "s", default)]
+    pub size: ClusterSize,
+}
+
+/// What new servers have to wait for, as far as a sender knows it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClusterSize {
+    /// Whether there were other datacenters.
+    #[serde(rename = "f", skip_serializing_if = "std::ops::Not::not")]
     pub is_federated: bool,
+    /// The client agents that were alive while servers were.
+    #[serde(rename = "c")]
+    pub clients: usize,
 }
 
 /// The random half of a cluster ID.
@@ -38,6 +49,16 @@ primitives::named_enum! {
         GossipKey = "gossip-key",
         /// Tokens that were created in another cluster have become valid in the federation.
         MergedTokens = "merged-tokens",
+    }
+}
+
+impl ClusterSize {
+    /// Combines what two senders know.
+    pub fn merge(self, other: Self) -> Self {
+        Self {
+            is_federated: self.is_federated || other.is_federated,
+            clients: self.clients.max(other.clients),
+        }
     }
 }
 

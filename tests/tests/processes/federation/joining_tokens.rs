@@ -50,8 +50,7 @@ async fn the_status_names_the_tokens_of_a_joining_datacenter_until_they_are_acce
         response.and_then(|it| it.ok()).map_err(|error| format!("{error:#}"))
     })
     .await;
-    let accepted =
-        cluster.agents[0].run(&["operator", "accept", "-datacenter=dc2", "merged-tokens"]);
+    let accepted = cluster.agents[0].run(&["operator", "accept", "merged-tokens"]);
     assert_eq!(accepted.1.trim(), "Accepted merged-tokens", "{}", accepted.2);
     assert!(!status().contains(WARNING));
 }

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use api::rpc::Operation;
+use api::rpc::{Operation, rebuild::ClusterSize};
 use lan_agent::{pool::gossip_keys::has_reverted_keys, servers::rpc_client::RpcClient};
 use raft::RaftError;
 use state::{
@@ -18,7 +18,7 @@ use super::{AgentCount, RecordSearch, Waits, agent_progress, global_records};
 use crate::{
     cluster::task::attempt,
     context::{Context, rebuild::is_new_cluster},
-    federation::primary::replication::recovery::RemoteCopies,
+    replication::recovery::RemoteCopies,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ impl RebuildTask {
         loop {
             tokio::select! {
                 biased;
-                was_federated = history.wait_for_evidence() => self.report(was_federated).await,
+                earlier = history.wait_for_evidence() => self.report(earlier).await,
                 () = sleep(api::poll::delay(CHECK_INTERVAL)) => {}
             }
             history.retain(&self.context.remote_datacenters());
@@ -59,8 +59,8 @@ impl RebuildTask {
     }
 
     /// The next request with the same evidence repeats a report that has failed.
-    async fn report(&self, is_federated: bool) {
-        let request = self.context.internal_request(Operation::ReportRebuild { is_federated });
+    async fn report(&self, earlier: ClusterSize) {
+        let request = self.context.internal_request(Operation::ReportRebuild { earlier });
         if let Err(error) = self.client.call(request).await {
             debug!(%error, "could not report the rebuild to the leader");
             sleep(CHECK_INTERVAL).await;
@@ -110,10 +110,9 @@ impl RebuildTask {
         let lacks_tokens =
             acl.settings().enabled && rebuild.global_records == GlobalRecords::Unknown;
         let count = AgentCount::of(&pool.members(), raft.view().load().catalog());
-        Waits {
-            registering: elapsed(&mut starts.registering, !lacks_tokens).unwrap_or_default(),
-            complete: elapsed(&mut starts.complete, count.is_complete(rebuild)),
-        }
+        let registering = elapsed(&mut starts.registering, !lacks_tokens).unwrap_or_default();
+        let complete = elapsed(&mut starts.complete, count.is_complete(rebuild, registering));
+        Waits { registering, complete }
     }
 
     async fn copy_global_records(&self, rebuild: Rebuild) -> Result<GlobalRecords, RaftError> {
@@ -123,7 +122,8 @@ impl RebuildTask {
             has_copied: copies.merge(context).await?,
             answered: copies.answered(),
             silent: copies.silent().len(),
-            expects_others: rebuild.is_federated || self.has_unreached_address().await,
+            misses_others: (rebuild.earlier.is_federated && copies.answered() == 0)
+                || self.has_unreached_address().await,
         };
         Ok(global_records(search, context.acl.settings().enabled))
     }

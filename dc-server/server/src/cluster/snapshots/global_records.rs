@@ -4,6 +4,8 @@
 //! who has rebuilt it only wants its keys back: the other datacenters have newer global records, and the
 //! snapshot would make revoked tokens valid again everywhere.
 
+use std::collections::BTreeSet;
+
 use api::{
     acl::ANONYMOUS_ACCESSOR,
     acl_record::{AclDefinition, TOKEN, builtin},
@@ -13,11 +15,11 @@ use api::{
 use raft::RaftError;
 use state::{
     ReplicatedState,
-    record_table::{Record, RecordDefinition, RecordTable},
+    record_table::{Record, RecordDefinition, RecordKey, RecordTable, changes::RecordChanges},
 };
 
 use super::Snapshots;
-use crate::federation::primary::replication::recovery::RemoteCopies;
+use crate::replication::recovery::RemoteCopies;
 
 impl Snapshots {
     /// Returns what restoring a snapshot in the primary datacenter does to the global records.
@@ -46,6 +48,14 @@ impl Snapshots {
         add_changes(&mut changes, snapshot.acl().global(), current.acl().global(), describe);
         add_changes(&mut changes, snapshot.config_entries(), current.config_entries(), |_| None);
         correct_builtins(&mut changes, snapshot, &current);
+        if changes.outcome == GlobalOutcome::Kept {
+            let revoked = BTreeSet::from_iter(later_revocations(snapshot, &current).keys());
+            let is_kept = |it: &ChangedRecord| {
+                !revoked.contains(&RecordKey::new(&it.kind.as_str().into(), &it.name))
+            };
+            changes.created.retain(is_kept);
+            changes.changed.retain(is_kept);
+        }
         Ok(changes)
     }
 
@@ -75,6 +85,31 @@ impl Snapshots {
         let remote = self.context.remote_datacenters();
         (self.joins_wan && remote.is_empty()) || remote.iter().any(|dc| federation.is_lost(dc))
     }
+}
+
+/// Returns the changes of ACL records that the snapshot has, and the other datacenters had missed when the primary was lost:
+/// deletions, and changes of records that exist here. They apply although the restore keeps the global records.
+pub(super) fn later_revocations(
+    saved: &ReplicatedState,
+    current: &ReplicatedState,
+) -> RecordChanges {
+    let saved = saved.acl().global();
+    let current = current.acl().global();
+    let mut changes = RecordChanges::default();
+    for (key, time) in saved.deletions() {
+        if current.latest_change(key).is_none_or(|known| known.time < *time) {
+            changes.delete(key.kind.clone(), Text::from(&*key.name), *time);
+        }
+    }
+    for record in saved.all() {
+        let known = current.get(record.definition.kind(), record.definition.name());
+        if known.is_some_and(|known| {
+            known.created == record.created && known.modified < record.modified
+        }) {
+            changes.set(record);
+        }
+    }
+    changes.recovered()
 }
 
 /// Built-in records exist without being stored, so they are never created or deleted. But the anonymous
@@ -130,5 +165,41 @@ fn add_changes<D: RecordDefinition>(
         if is_absent && (!changes.incomplete || current.latest_change(&record.key()).is_some()) {
             changes.deleted.push(entry(record));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api::{acl::Secret, acl_record::Token};
+    use state::{ChangeSet, LogCommand, WriteOp};
+
+    use super::*;
+
+    fn apply(state: &mut ReplicatedState, op: &WriteOp, time_ms: u64) {
+        let command = LogCommand { written_ms: Some(time_ms), ..LogCommand::new(None, op) };
+        state.apply(state.applied() + 1, &command, &mut ChangeSet::default()).unwrap();
+    }
+
+    #[test]
+    fn a_token_stays_revoked_if_only_the_snapshot_or_only_the_copy_knows_that() {
+        let mut copy = ReplicatedState::default();
+        for id in ["a", "b", "c"] {
+            let token =
+                Token { accessor_id: id.into(), secret_id: Secret::new(id), ..Token::default() };
+            apply(
+                &mut copy,
+                &WriteOp::AclSet { definition: AclDefinition::token(token), new: true },
+                1_000,
+            );
+        }
+        let mut snapshot = copy.clone();
+        let delete = |id| WriteOp::AclDelete { keys: vec![RecordKey::new(&TOKEN.into(), id)] };
+        apply(&mut snapshot, &delete("a"), 2_000);
+        apply(&mut copy, &delete("b"), 3_000);
+
+        let changes = later_revocations(&snapshot, &copy);
+        apply(&mut copy, &WriteOp::AclReplicate(changes), 4_000);
+        let exists = |id| copy.acl().token(&Secret::new(id)).is_some();
+        assert_eq!(["a", "b", "c"].map(exists), [false, false, true]);
     }
 }

@@ -402,6 +402,7 @@ impl Views<'_> {
         let all_targets =
             self.lists_all_sizes.then(|| Targets::new(view, &decision.plan, subject).all());
         let all_targets = all_targets.transpose()?;
+        let sized = all_targets.as_ref().unwrap_or(&decision.candidates);
         let has_resolver = view.rules().config_entries().resolver(&service).is_some();
         let answers = Answers {
             lookup: String::new(),
@@ -413,11 +414,7 @@ impl Views<'_> {
             reason: decision.reason,
             moved: decision.moved,
             ceilings: target_ceilings(view, &decision),
-            sizes: load::sizes(
-                view,
-                all_targets.as_ref().unwrap_or(&decision.candidates),
-                &decision,
-            ),
+            sizes: load::sizes(view, sized, &decision),
             shortages: shortage::describe(view, &decision),
             overload: load::overload(view, &decision),
             failed_paths: failed_paths(view, &decision),

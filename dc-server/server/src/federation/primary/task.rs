@@ -32,10 +32,13 @@ use wan_federation::{
     health::timeline::{TimelineEventKind, TimelineNote},
 };
 
-use super::{PromotionStep, check_promotion, replication};
-use crate::context::{
-    Context, decode,
-    primary::{POLL_INTERVAL, PrimaryChange, PromotionRequest},
+use super::{PromotionStep, check_promotion};
+use crate::{
+    context::{
+        Context, decode,
+        primary::{POLL_INTERVAL, PrimaryChange, PromotionRequest},
+    },
+    replication,
 };
 
 /// Timeout for each step of a hand-over. The client's request lasts longer.

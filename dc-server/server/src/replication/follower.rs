@@ -21,10 +21,10 @@ use tracing::{debug, info, warn};
 
 use super::{
     plan::{ChangeBatches, InvalidResponse, SyncPlan, TableOrigin},
+    status::ReplicationStatus,
     table::{Comparison, ReplicatedTable},
 };
 use crate::{
-    acl::replication_status::ReplicationStatus,
     context::{Context, decode},
     metrics::ReplicationMetrics,
 };

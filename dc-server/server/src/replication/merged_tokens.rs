@@ -14,6 +14,7 @@ use api::{
     acl::Secret,
     acl_record::{AclDefinition, TOKEN},
     catalog::Text,
+    rpc::{Operation, RpcRequest},
 };
 use raft::RaftError;
 use state::{
@@ -45,9 +46,18 @@ pub(super) fn find(state: &ReplicatedState, remote: &PrimaryTable) -> Vec<Text> 
 }
 
 /// Stores the result of [`find`]. It must come before the merge, after which the tables share history.
+///
+/// The tokens stay valid if this datacenter is removed again, so the primary stores them, unless it has an earlier version.
 pub(super) async fn record(context: &Context, accessors: Vec<Text>) -> Result<(), RaftError> {
-    if !accessors.is_empty() {
-        warn!(?accessors, "tokens from another cluster become valid in all datacenters");
+    if accessors.is_empty() {
+        return Ok(());
+    }
+    warn!(?accessors, "tokens from another cluster become valid in all datacenters");
+
+    let primary = context.primary.current().dc;
+    let operation = Operation::ReportMergedTokens { accessors: accessors.clone() };
+    let request = RpcRequest { dc: Some(primary.clone()), ..context.internal_request(operation) };
+    if primary == context.home || context.forward_by_any_server(&request, primary).await.is_err() {
         let op = WriteOp::ReportMergedTokens { accessors };
         context.raft.write(LogCommand::new(None, &op)).await?;
     }
@@ -67,8 +77,9 @@ fn unknown_tokens<A: RecordDefinition, B: RecordDefinition>(
 }
 
 fn secret(token: &impl RecordDefinition) -> Option<Secret> {
-    let (kind, id, body) = (token.kind().clone(), token.name().clone(), token.body().clone());
-    AclDefinition::from_stored(kind, id, body).as_token().map(|token| token.secret_id.clone())
+    let definition =
+        AclDefinition::from_stored(TOKEN.into(), token.name().clone(), token.body().clone());
+    definition.as_token().map(|token| token.secret_id.clone())
 }
 
 #[cfg(test)]

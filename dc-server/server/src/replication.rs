@@ -16,6 +16,7 @@
 //! does not wait for that, or for the primary: it asks all datacenters ([`recovery`]).
 
 pub(crate) mod recovery;
+pub mod status;
 
 mod follower;
 mod merged_tokens;
@@ -39,8 +40,9 @@ use topology::{Datacenter, Primary};
 use tracing::{debug, info, warn};
 use wan_federation::health::timeline::{TimelineEventKind, TimelineNote};
 
-use crate::{acl::replication_status::ReplicationStatus, context::Context};
+use crate::context::Context;
 use follower::{PrimaryFollower, ReplicationContext};
+use status::ReplicationStatus;
 use table::ReplicatedTable;
 
 /// Delay before a configured entry is written again.

@@ -24,7 +24,6 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parent / "bench"))
 from harness.clients import Address, get
 from harness.cluster import until
 from harness.machine import spawn

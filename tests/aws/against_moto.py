@@ -19,7 +19,6 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "bench"))
 from harness.cluster import until
 from harness.programs import await_output, run_agent
 from harness.systems import Node

@@ -15,7 +15,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "bench"))
 from recipes.callers import Caller, Move, start_callers
 from recipes.datacenters import Datacenters
 from recipes.machines import isolate

@@ -31,7 +31,6 @@ from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "bench"))
 from harness.clients import Conn, get, put
 from harness.cluster import Cluster, until
 from harness.machine import spawn

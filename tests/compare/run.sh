@@ -13,4 +13,4 @@ while read -r _ release; do
 done < <(for dir in tests/data/*/; do
   echo "$(git rev-list --count "$(basename "$dir")" --) $(basename "$dir")"
 done | sort -rn | head -n 2)
-PYTHONPATH=tests:tests/bench exec target/tools/python/bin/python -m compare "$@" -- "$binary" "${releases[@]}"
+PYTHONPATH=tests exec target/tools/python/bin/python -m compare "$@" -- "$binary" "${releases[@]}"

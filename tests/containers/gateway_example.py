@@ -13,7 +13,6 @@ import sys
 import tempfile
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "bench"))
 from shop import FUNCTIONS, free_port
 
 from harness.programs import await_output

@@ -21,7 +21,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "bench"))
 from harness.programs import await_output
 
 ROOT = Path(__file__).resolve().parents[2]

@@ -169,7 +169,6 @@ def follow(page: str) -> None:
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     Path(".variables").touch()
     if page in SCRIPTS:
-        os.environ["PYTHONPATH"] = str(DOCS.parent / "tests/bench")
         sys.exit(subprocess.run([sys.executable, "-B", Path(__file__).with_name(SCRIPTS[page])]).returncode)
 
     found = list(blocks((DOCS / page).read_text(encoding="utf-8")))

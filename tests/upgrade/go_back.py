@@ -14,8 +14,6 @@ import tempfile
 import uuid
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench"))
-
 from harness.cluster import Cluster, until
 from harness.network import Namespace
 from harness.settings import ROOT

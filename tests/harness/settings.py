@@ -7,7 +7,7 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[2]
 # Where `make release` puts the binary.
 RELEASE = ROOT / f"target/static/{platform.machine()}-unknown-linux-gnu/release/causeway"
 PEERS = Path(os.environ.get("PEERS") or ROOT / "target/peers").resolve()

@@ -26,7 +26,10 @@ import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+from harness.cluster import until
+from harness.machine import spawn
+from harness.settings import ROOT
+
 EXAMPLES = ROOT / "docs/examples"
 
 # Seconds until an alert must fire or resolve. Elections, failure detection and hold-downs take up to half a minute.
@@ -44,7 +47,7 @@ REPLACEMENTS = [
     (r" (scheme|tls_config|authorization): .*", ""),
 ]
 
-# Child processes are killed when this script ends for any reason.
+# Kills a job when this script ends for any reason. `spawn` does the same, but a wrapper can undo that.
 CHILD = ["setpriv", "--pdeathsig", "KILL"]
 
 
@@ -55,22 +58,9 @@ def fetch(url, body=None):
         return answer.read()
 
 
-def until(what, condition):
-    """Checks the condition once a second until it is true, and returns its value."""
-    end, reason = time.monotonic() + ALERT_TIMEOUT, "not yet"
-    while time.monotonic() < end:
-        try:
-            if value := condition():
-                return value
-        except (OSError, ValueError) as error:
-            reason = error  # The agent may be down or still starting.
-        time.sleep(1)
-    raise SystemExit(f"alerts.py: timed out after {ALERT_TIMEOUT} s: {what}: {reason}")
-
-
-def spawn(log, command):
-    with log.open("a") as out:
-        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
+def wait_for(what, condition):
+    # An agent may be down or still starting.
+    return until(condition, ALERT_TIMEOUT, 1, what, retry_on=(OSError, ValueError))
 
 
 class Job:
@@ -91,10 +81,10 @@ class Job:
         os.kill(self.pid, signal.SIGKILL)
         if self.process:
             self.process.wait()
-        until(f"{self.name} of {self.dc} has exited", lambda: not Path(f"/proc/{self.pid}").exists())
+        wait_for(f"{self.name} of {self.dc} has exited", lambda: not Path(f"/proc/{self.pid}").exists())
 
     def start(self, wrapper=(), options=()):
-        self.process = spawn(self.dir / "log.txt", [*wrapper, *CHILD, *self.command, *options])
+        self.process = spawn([*wrapper, *CHILD, *self.command, *options], self.dir / "log.txt")
         self.pid = self.process.pid
 
 
@@ -105,10 +95,10 @@ class Federation:
         self.binary, self.work = binary, work
         log = work / "topology.log"
         plan = [binary, "topology", "up", f"-dir={work}/federation", "primary-secondary"]
-        process = spawn(log, [*CHILD, *plan])
+        process = spawn(plan, log)
         cleanup.callback(process.wait)
         cleanup.callback(process.send_signal, signal.SIGINT)
-        until("the federation is ready", lambda: "Press Ctrl-C to stop" in log.read_text())
+        wait_for("the federation is ready", lambda: "Press Ctrl-C to stop" in log.read_text())
         children = Path(f"/proc/{process.pid}/task").glob("*/children")
         jobs = [Job(int(pid)) for threads in children for pid in threads.read_text().split()]
         self.jobs = {f"{job.dc}/{job.name}": job for job in jobs}
@@ -142,8 +132,8 @@ class Federation:
     def start_snapshot_agent(self, directory):
         """Saves snapshots of dc3 until the process is stopped."""
         options = [f"-http-addr=http://{self['dc3/client-1'].address}", f"-local-path={directory}", "-interval=1s"]
-        process = spawn(self.work / "snapshots.log", [*CHILD, self.binary, "snapshot", "agent", *options])
-        until("a snapshot is saved", lambda: any(directory.glob("*.snap")))
+        process = spawn([self.binary, "snapshot", "agent", *options], self.work / "snapshots.log")
+        wait_for("a snapshot is saved", lambda: any(directory.glob("*.snap")))
         return process
 
 
@@ -166,12 +156,12 @@ class Prometheus:
         with socket.create_server(("127.0.0.1", 0)) as free:
             address = f"127.0.0.1:{free.getsockname()[1]}"
         options = [f"--config.file={home}/prometheus.yml", f"--storage.tsdb.path={home}/data"]
-        process = spawn(work / "prometheus.log", [*CHILD, "prometheus", *options, f"--web.listen-address={address}"])
+        process = spawn(["prometheus", *options, f"--web.listen-address={address}"], work / "prometheus.log")
         cleanup.callback(process.wait)
         cleanup.callback(process.terminate)
         self.api = f"http://{address}/api/v1"
         up = urllib.parse.quote(f"sum(up) == {len(targets)}")
-        until("all agents are scraped", lambda: self.data(f"query?query={up}")["result"])
+        wait_for("all agents are scraped", lambda: self.data(f"query?query={up}")["result"])
 
     def data(self, path):
         return json.loads(fetch(f"{self.api}/{path}"))["data"]
@@ -209,7 +199,7 @@ def service_fails(federation):
         found = json.loads(federation["dc2/client-1"].request("health/service/web?passing"))
         return found and all(row["Node"]["Datacenter"] != "dc2" for row in found)
 
-    until("lookups of web fail over to another datacenter", has_failed_over)
+    wait_for("lookups of web fail over to another datacenter", has_failed_over)
     yield {"CausewayServicesFailedOver dc2": "dc2 has too few healthy instances of the service web"}
     federation["dc2/web-1"].start()
 
@@ -267,7 +257,7 @@ def snapshots_fail(federation):
     yield {"CausewaySnapshotsFailing dc3": "no healthy instance of the service consul-snapshot"}
     directory.unlink()
     directory.mkdir()
-    until("a snapshot is saved again", lambda: any(directory.glob("*.snap")))
+    wait_for("a snapshot is saved again", lambda: any(directory.glob("*.snap")))
     process.terminate()
     process.wait()
 
@@ -313,7 +303,7 @@ def disk_is_full(federation):
     script = 'mount -t tmpfs -o size=24m tmpfs "$0" && cp -a "$1/." "$0" && shift && exec "$@"'
     wrapper = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, disk, data]
     server.start(wrapper, [f"-data-dir={disk}"])
-    until("the server has a leader again", lambda: b":" in server.request("status/leader"))
+    wait_for("the server has a leader again", lambda: b":" in server.request("status/leader"))
     mounted = Path(f"/proc/{server.pid}/root{disk}")
     with (mounted / "ballast").open("wb", buffering=0) as ballast:
         try:
@@ -326,7 +316,7 @@ def disk_is_full(federation):
         federation["dc2/server-1"].request("kv/ballast", bytes(100_000))
         return b"\ncauseway_raft_log_failed 1\n" in server.request("agent/metrics?format=prometheus")
 
-    until("the Raft log cannot be written", log_fails)
+    wait_for("the Raft log cannot be written", log_fails)
     yield dict.fromkeys(["CausewayDiskFull dc2", "CausewayRaftLogFailing dc2"], "the disk of server-3 is full")
     # Move the data to a larger disk.
     (mounted / "ballast").unlink()
@@ -361,15 +351,15 @@ def run(case, federation, prometheus):
         return {alert: summary for alert, summary in prometheus.firing().items() if alert in pending}
 
     while pending:
-        for alert, summary in until(f"alerts fire: {', '.join(sorted(pending))}", new_alerts).items():
+        for alert, summary in wait_for(f"alerts fire: {', '.join(sorted(pending))}", new_alerts).items():
             print(f"  {time.monotonic() - started:5.1f} s  {alert.split()[0]}: {summary}", flush=True)
             pending.remove(alert)
     for cause in sorted(set(filter(None, expected.values()))):
-        until(f"the status says: {cause}", lambda: federation.warns_of(cause))
+        wait_for(f"the status says: {cause}", lambda: federation.warns_of(cause))
         print(f"  {time.monotonic() - started:5.1f} s  status: {cause}", flush=True)
     next(steps, None)
     cleared = time.monotonic()
-    until("all alerts resolve after the fault is cleared", prometheus.is_calm)
+    wait_for("all alerts resolve after the fault is cleared", prometheus.is_calm)
     print(f"  all alerts resolved {time.monotonic() - cleared:.1f} s after the fault was cleared", flush=True)
     return {alert.split()[0] for alert in expected}
 
@@ -380,7 +370,7 @@ def check_dashboard(federation, prometheus):
     (health,), (moved, drained), (ready,), *others = [[it["expr"] for it in panel["targets"]] for panel in panels]
 
     def shows(query, **expected):
-        until(f"{query} returns {expected}", lambda: expected.items() <= prometheus.values(query).items())
+        wait_for(f"{query} returns {expected}", lambda: expected.items() <= prometheus.values(query).items())
 
     def command(name, *arguments):
         address = f"-http-addr={federation['dc1/server-1'].address}"
@@ -398,7 +388,7 @@ def check_dashboard(federation, prometheus):
     for _ in service_fails(federation):
         shows(moved, dc2=1)
         for query in sum(others, []):
-            until(f"{query} returns data", lambda: prometheus.values(query))
+            wait_for(f"{query} returns data", lambda: prometheus.values(query))
     for _ in primary_datacenter_fails(federation):
         shows(health, dc1=2, dc2=0, dc3=0)
         shows(moved, dc1=-1)
@@ -421,8 +411,8 @@ def main():
         work = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="causeway-alerts-")))
         federation = Federation(Path(sys.argv[1]).resolve(), work, cleanup)
         prometheus = Prometheus(federation, work, cleanup)
-        until("no alert fires in a healthy federation", prometheus.is_calm)
-        until("the status of a healthy federation is OK", federation.is_healthy)
+        wait_for("no alert fires in a healthy federation", prometheus.is_calm)
+        wait_for("the status of a healthy federation is OK", federation.is_healthy)
         fired = set()
         for case in CASES:
             fired |= run(case, federation, prometheus)

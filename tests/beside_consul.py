@@ -18,7 +18,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from migration import PROGRAMS, ROOT, Api, Shell, check, find_consul, install_programs, isolated, until
+from harness.cluster import NotYetError, until
+from harness.settings import ROOT
+from migration import PROGRAMS, Api, Shell, check, find_consul, install_programs, isolated
+from migration_records import ERRORS
 
 CONSUL_SERVERS = {"dc1": "10.1.0.1", "dc2": "10.2.0.1", "dc3": "10.3.0.1"}
 CAUSEWAY_SERVERS = {"dc1": "10.1.0.9", "dc2": "10.2.0.9", "dc3": "10.3.0.9"}
@@ -53,13 +56,17 @@ while true; do setpriv --pdeathsig KILL $command; sleep 2; done
 }
 
 
+def retry(what: str, condition: Callable[[], object]) -> None:
+    until(condition, TIMEOUT, 0.2, what, retry_on=ERRORS)
+
+
 def wait_for(what: str, observe: Callable[[], object], expected: object) -> None:
     def is_expected() -> bool:
         if (found := observe()) != expected:
-            raise ValueError(f"expected {expected!r}, found {found!r}")
+            raise NotYetError(f"expected {expected!r}, found {found!r}")
         return True
 
-    until(what, is_expected, TIMEOUT)
+    retry(what, is_expected)
 
 
 class Federation:
@@ -119,7 +126,7 @@ class Federation:
         return list(Api(address, self.management).get(path))
 
     def consul_put(self, address: str, path: str, body: object = None) -> None:
-        until(f"PUT {path}", lambda: Api(address, self.management).put(path, body) or True, TIMEOUT)
+        retry(f"PUT {path}", lambda: Api(address, self.management).put(path, body) or True)
 
     def register(self, address: str, service: str, port: int) -> None:
         ttl = {"CheckID": service, "TTL": "1h", "Status": "passing"}
@@ -181,10 +188,10 @@ class Federation:
         def is_expected() -> bool:
             for dc in callers:
                 if (answer := self.causeway(dc, f"federation ready {lost}")).returncode not in codes:
-                    raise ValueError(f"{dc} says: {answer.stdout}{answer.stderr}")
+                    raise NotYetError(f"{dc} says: {answer.stdout}{answer.stderr}")
             return True
 
-        until(f"`ready {lost}` exits with {codes}", is_expected, TIMEOUT)
+        retry(f"`ready {lost}` exits with {codes}", is_expected)
 
     def expect_normal(self) -> None:
         self.expect(["dc1", "dc3"], "web", WEB["dc1"])

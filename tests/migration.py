@@ -8,7 +8,7 @@ Applications keep their addresses and tokens; one runs on a server. They change 
 and two nodes of Vault store their data. Then everything is moved a second time.
 
 Prints how long applications could not write. Fails if anything that was acknowledged is lost. Runs as root in network
-namespaces of its own. CONSUL is the path of Consul's program. Default: where get_peers.sh of the benchmark harness unpacks it.
+namespaces of its own. CONSUL is the path of Consul's program. Default: where tests/bench/get_peers.sh unpacks it.
 SEED chooses the changes. ACLS=configured puts the management token into the configuration.
 """
 
@@ -23,8 +23,6 @@ import random
 import re
 import shutil
 import signal
-import socket
-import struct
 import subprocess
 import sys
 import tempfile
@@ -33,10 +31,13 @@ import time
 import uuid
 from pathlib import Path
 
-from migration_records import Changer
+from harness.clients import dns
+from harness.cluster import until
+from harness.settings import ROOT
+from harness.systems import DNS_PORT, Consul
+from migration_records import ERRORS, Changer
 from migration_vault import Vault
 
-ROOT = Path(__file__).resolve().parent.parent
 SCRIPT = Path(sys.argv[0]).name
 SERVERS = ["10.1.0.1", "10.1.0.2", "10.1.0.3"]
 CLIENTS = ["10.1.1.1", "10.1.1.2"]
@@ -134,17 +135,8 @@ class Api:
         return json.loads(text)
 
 
-def until(what, condition, timeout=TIMEOUT):
-    """Repeats the condition until it is true, and returns its value."""
-    end, reason = time.monotonic() + timeout, "not yet"
-    while time.monotonic() < end:
-        try:
-            if value := condition():
-                return value
-        except (OSError, ValueError, http.client.HTTPException) as error:
-            reason = error
-        time.sleep(0.2)
-    raise SystemExit(f"{SCRIPT}: timed out after {timeout} s: {what}: {reason}")
+def wait_for(what, condition):
+    return until(condition, TIMEOUT, 0.2, what, retry_on=ERRORS)
 
 
 def fail(reason):
@@ -261,15 +253,6 @@ class Shell:
         raise SystemExit(f"{SCRIPT}: the commands of {title!r} failed")
 
 
-def resolve(address, name):
-    """Returns the number of addresses in the DNS answer of an agent."""
-    question = b"".join(bytes([len(part)]) + part.encode() for part in name.split(".")) + b"\0\0\1\0\1"
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as client:
-        client.settimeout(2)
-        client.sendto(struct.pack(">6H", 7, 0x100, 1, 0, 0, 0) + question, (address, 8600))
-        return struct.unpack(">6H", client.recv(4096)[:12])[3]
-
-
 def install_programs(work, scripts, binary, consul):
     """Fills the directory `bin`, and returns an environment that uses it."""
     (work / "bin").mkdir()
@@ -340,8 +323,8 @@ class Datacenter:
     def fill(self, agent_token):
         """Creates the records of a datacenter in use. Returns the tokens of the applications."""
         first = Api(SERVERS[0], "")
-        management = self.management or until("Consul has a leader", lambda: first.put("acl/bootstrap"))["SecretID"]
-        until("Consul accepts the token", lambda: Api(SERVERS[0], management).get("acl/policies"))
+        management = self.management or wait_for("Consul has a leader", lambda: first.put("acl/bootstrap"))["SecretID"]
+        wait_for("Consul accepts the token", lambda: Api(SERVERS[0], management).get("acl/policies"))
         (self.work / "consul-token").write_text(management)
         api = Api(SERVERS[0], management)
         rules = {
@@ -408,7 +391,7 @@ class Datacenter:
             api = Api(address, token)
             checks = [{"CheckID": f"ttl-{address}", "TTL": "10m"}, {"TCP": f"{address}:8500", "Interval": "1s"}]
             service = {"ID": f"web-{address}", "Name": "web", "Port": 80, "Tags": ["v1"], "Meta": {"a": "b"}}
-            until("agent", lambda: api.put("agent/service/register", service | {"Checks": checks}) or True)
+            wait_for("agent", lambda: api.put("agent/service/register", service | {"Checks": checks}) or True)
             api.put(f"agent/check/warn/ttl-{address}?note=busy")
         api.put("agent/service/register", {"Name": "db", "Port": 5432})
         api.put("agent/service/maintenance/db?enable=true&reason=repair")
@@ -444,7 +427,7 @@ class Datacenter:
                 seen[address, source, destination] = api.get(path)["Allowed"]
             seen[address, "ingress"] = [it["Listeners"][0]["Port"] for it in api.get("config/ingress-gateway")]
             seen[address, "terminating"] = [it["Name"] for it in api.get("config/terminating-gateway")]
-            seen[address, "dns"] = resolve(address, "web.service.consul")
+            seen[address, "dns"] = dns((address, DNS_PORT), "web.service.consul", timeout=2)[1]
         return seen
 
 
@@ -457,7 +440,7 @@ def same(expected, observe):
             raise ValueError(f"different: {different}")
         return True
 
-    until("applications see the same as before", is_same)
+    wait_for("applications see the same as before", is_same)
 
 
 class Catalog(threading.Thread):
@@ -488,7 +471,7 @@ def migrate(work, binary, consul, vault):
         is_healthy = all(seen[it, "dns"] == 2 and "critical" not in str(seen[it, "web"]) for it in CLIENTS)
         return is_healthy and seen
 
-    until("checks have run", healthy)
+    wait_for("checks have run", healthy)
     machines = [*CLIENTS, SERVERS[1]]
     writers = [Writer(address, tokens["load"]) for address in machines]
     holders = [LockHolder(address, tokens["load"]) for address in machines]
@@ -500,18 +483,18 @@ def migrate(work, binary, consul, vault):
     vault.start_nodes()
     for application in [*writers, *holders, changer, catalog, vault]:
         application.start()
-    until("Vault has revoked a token", lambda: vault.revoked)
+    wait_for("Vault has revoked a token", lambda: vault.revoked)
 
     def switched(what, api):
         """Prints the interruption, and checks that nothing was lost."""
         counts, changes, version = [writer.written for writer in writers], changer.changes, vault.version
-        until("applications write", lambda: all(it.written > n + 5 for it, n in zip(writers, counts)))
+        wait_for("applications write", lambda: all(it.written > n + 5 for it, n in zip(writers, counts)))
         interruption = max(writer.interruption() for writer in writers)
         print(f"{what}: applications could not write for {interruption:.1f} s", flush=True)
         same(before, observe)
-        until("records are changed", lambda: changer.changes > changes + 20 or fail(changer.error))
+        wait_for("records are changed", lambda: changer.changes > changes + 20 or fail(changer.error))
         check("records", changer.compare_all(), [])
-        until("Vault writes", lambda: vault.version > version + 2)
+        wait_for("Vault writes", lambda: vault.version > version + 2)
         print(f"{what}: Vault did not answer for {vault.longest:.1f} s", flush=True)
         check("Vault", vault.restart_and_compare(), [])
         check("lost writes", [writer.lost(api) for writer in writers], [0] * len(writers))
@@ -532,7 +515,7 @@ def migrate(work, binary, consul, vault):
     shell.run("Prepare the machines")
     shell.run("Copy the data")
     datacenter.change_mesh(management)
-    before = until("checks still pass", healthy)
+    before = wait_for("checks still pass", healthy)
     idle = Api(CLIENTS[0], management)
     session = idle.put("session/create", {"TTL": "600s"})["ID"]
     idle.put(f"kv/idle?acquire={session}", "held")
@@ -550,8 +533,7 @@ def migrate(work, binary, consul, vault):
 
 
 def find_consul():
-    peers = os.environ.get("PEERS") or Path(__file__).resolve().parent.parent / "target/peers"
-    consul = Path(os.environ.get("CONSUL") or f"{peers}/consul/usr/bin/consul")
+    consul = Path(os.environ.get("CONSUL") or Consul.binary)
     if not consul.exists():
         raise SystemExit(f"{SCRIPT}: {consul} is missing: run tests/bench/get_peers.sh consul, or set CONSUL")
     return consul

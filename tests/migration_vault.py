@@ -1,11 +1,12 @@
 """Two nodes of Vault for migration.py, which store their data through the client agents, and a user of them."""
 
 import json
-import subprocess
 import threading
 import time
 import urllib.error
 import urllib.request
+
+from harness.machine import spawn
 
 
 class Vault(threading.Thread):
@@ -29,9 +30,7 @@ class Vault(threading.Thread):
             }
             path = self.work / f"vault{number}.json"
             path.write_text(json.dumps(config))
-            with open(self.work / f"vault{number}.log", "a") as log:
-                command = [self.program, "server", f"-config={path}"]
-                self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))
+            self.processes.append(spawn([self.program, "server", f"-config={path}"], self.work / f"vault{number}.log"))
         if self.key is None:
             keys = self.repeat("PUT", "sys/init", {"secret_shares": 1, "secret_threshold": 1}, self.nodes[:1])
             self.root, self.key = keys["root_token"], keys["keys"][0]

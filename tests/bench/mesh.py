@@ -19,10 +19,10 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.request
 from pathlib import Path
 
+from harness.cluster import until
 from harness.network import Namespace
 from harness.settings import PROGRAMS
 
@@ -62,15 +62,8 @@ def free_port():
         return probe.getsockname()[1]
 
 
-def until(what, attempt):
-    deadline = time.monotonic() + TIMEOUT
-    while True:
-        try:
-            return attempt()
-        except (OSError, AssertionError) as error:
-            if time.monotonic() > deadline:
-                sys.exit(f"timed out: {what}: {error}")
-            time.sleep(0.1)
+def wait_for(what, attempt):
+    until(lambda: attempt() or True, TIMEOUT, 0.1, what, retry_on=(OSError, AssertionError))
 
 
 class Processes(contextlib.ExitStack):
@@ -118,7 +111,7 @@ class Agent:
         file = processes.directory / f"{name}.json"
         file.write_text(json.dumps(config))
         self.process = processes.start(name, binary, "agent", "-dev", "-config-file", file)
-        until(f"{name} issues certificates", lambda: self.call("GET", "/v1/agent/connect/ca/leaf/db"))
+        wait_for(f"{name} issues certificates", lambda: self.call("GET", "/v1/agent/connect/ca/leaf/db"))
 
     def call(self, method, path, body=None):
         data = None if body is None else json.dumps(body).encode()
@@ -213,7 +206,7 @@ def compare_local_gateway(processes, binary):
     gateway = Agent(processes, "Causeway", binary).local_gateway(backend)
     systems = {"direct": (backend, []), "local gateway": gateway, "HAProxy": haproxy(processes, backend)}
     for name, (port, _) in systems.items():
-        until(f"a response: {name}", lambda: used_connection(port).close())
+        wait_for(f"a response: {name}", lambda: used_connection(port).close())
 
     row, rates, failures = measure_traffic(processes.directory, systems)
     direct, *proxied = row("single", "p50")

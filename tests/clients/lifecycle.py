@@ -10,10 +10,11 @@ import os
 import socket
 import sys
 import threading
-import time
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import consul
+
+from harness.cluster import until
 
 META = {"rack": "7"}
 TIMEOUT = 20  # seconds until a change must be visible everywhere
@@ -24,13 +25,8 @@ def client(variable):
     return consul.Consul(host=host, port=int(port))
 
 
-def until(what, condition):
-    end = time.monotonic() + TIMEOUT
-    while not (found := condition()):
-        if time.monotonic() > end:
-            sys.exit(f"timed out after {TIMEOUT} s: {what}")
-        time.sleep(0.1)
-    return found
+def wait_for(what, condition):
+    return until(condition, TIMEOUT, 0.1, what)
 
 
 class Health(BaseHTTPRequestHandler):
@@ -82,7 +78,7 @@ def check_wait(first, name):
     _, checks = first.health.checks(name)
     assert checks[0]["Status"] == "critical" and "503" in checks[0]["Output"], checks
     Health.status = 200
-    until("the service passes again", lambda: passing(first, name))
+    wait_for("the service passes again", lambda: passing(first, name))
 
 
 def check_ttl(first):
@@ -92,7 +88,7 @@ def check_ttl(first):
     checks = first.agent.checks()
     assert (checks["beat"]["Status"], checks["beat"]["Output"]) == ("passing", "well"), checks
     first.agent.check.ttl_fail("beat")
-    until("the catalog shows the check as critical", lambda: [
+    wait_for("the catalog shows the check as critical", lambda: [
         check for check in first.health.state("critical")[1] if check["CheckID"] == "beat"
     ])
     first.agent.check.deregister("beat")
@@ -101,9 +97,9 @@ def check_ttl(first):
 
 def check_maintenance(first, name):
     first.agent.service.maintenance(name, "true", reason="repairs")
-    until("lookups omit the service", lambda: not passing(first, name))
+    wait_for("lookups omit the service", lambda: not passing(first, name))
     first.agent.service.maintenance(name, "false")
-    until("lookups return the service again", lambda: passing(first, name))
+    wait_for("lookups return the service again", lambda: passing(first, name))
 
 
 def check_kv(first, second):
@@ -143,8 +139,8 @@ def main():
         name, port=port, address=host, tags=["v1", "blue"], **meta,
         check=consul.Check.http(f"http://{host}:{port}/", interval="300ms", timeout="1s"),
     )
-    until("the service passes in its datacenter", lambda: passing(first, name))
-    found = until("the service is found from the other datacenter", lambda: passing(second, name, dc="dc1"))
+    wait_for("the service passes in its datacenter", lambda: passing(first, name))
+    found = wait_for("the service is found from the other datacenter", lambda: passing(second, name, dc="dc1"))
     with socket.create_connection((found[0]["Service"]["Address"], found[0]["Service"]["Port"])):
         pass
     assert passing(second, name) == [], "dc2 has none"
@@ -157,7 +153,7 @@ def main():
     assert first.status.leader() and len(first.status.peers()) == 1
     assert len(first.agent.members()) == 2
     first.agent.service.deregister(name)
-    until("the service is removed from the catalog", lambda: second.catalog.service(name, dc="dc1")[1] == [])
+    wait_for("the service is removed from the catalog", lambda: second.catalog.service(name, dc="dc1")[1] == [])
     print(f"{name}: registration, lookups, blocking queries, maintenance and removal work")
 
 

@@ -4,6 +4,7 @@ Each datacenter has ten instances of `web`, and ten of `secure`, which accept co
 in dc2 have the weight 10, and both datacenters have the same node names.
 """
 
+import functools
 import http.client
 import json
 import socket
@@ -12,11 +13,12 @@ import ssl
 import subprocess
 import sys
 import threading
-import time
 import urllib.request
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
+
+from harness.cluster import NotYetError, until
 
 BINARY, NET, WORK = sys.argv[1:]
 INSTANCES = range(10)
@@ -120,10 +122,13 @@ def measure(name: str, share: float, failed: int) -> str | None:
 def expect(what: str, share: float, failed: int = 0) -> None:
     print(f"{what}: dc1 should get {share:.0%}", flush=True)
     for name in CLIENTS:
-        deadline = time.monotonic() + TIMEOUT_SECONDS
-        while problem := measure(name, share, failed):
-            assert time.monotonic() < deadline, f"{name}: {problem}"
-            time.sleep(1)
+        until(functools.partial(has_share, name, share, failed), TIMEOUT_SECONDS, 1, f"the share of {name}")
+
+
+def has_share(name: str, share: float, failed: int) -> bool:
+    if problem := measure(name, share, failed):
+        raise NotYetError(problem)
+    return True
 
 
 def drain(*options: str) -> None:
@@ -133,6 +138,12 @@ def drain(*options: str) -> None:
 
 def drained_percent() -> int:
     return int(json.loads(call(2, "federation/drain"))[0]["Share"])
+
+
+def is_mostly_drained() -> bool:
+    if drained_percent() < 70:
+        raise NotYetError(call(2, "federation/drain"))
+    return True
 
 
 def main() -> None:
@@ -145,10 +156,7 @@ def main() -> None:
     for number in range(6):
         register(1, number, "passing")
     drain("-over=10s", "-expires=1h", "-services=web,secure")
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while drained_percent() < 70:
-        assert time.monotonic() < deadline, call(2, "federation/drain")
-        time.sleep(0.1)
+    until(is_mostly_drained, TIMEOUT_SECONDS, 0.1, "a drain of 70 %")
     drain("-pause")
     # Callers in the drained datacenter move in the second half.
     expect("a drain", 0.9 * (2 - drained_percent() / 50))

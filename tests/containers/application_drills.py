@@ -18,7 +18,9 @@ import time
 import uuid
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from harness.cluster import until
+from harness.settings import ROOT
+
 NAME = f"causeway-application-{os.getpid()}"
 DATACENTERS = ["dc1", "dc2", "dc3"]
 NETWORK6 = f"fd00:ca05:{os.getpid() % 0xFFFF:x}::"
@@ -124,12 +126,16 @@ class Project:
     def report(self, name):
         return json.loads((self.directory / "reports" / name / "report.json").read_text())
 
-    def await_fault(self, *arguments, until):
+    def await_fault(self, *arguments, condition):
         process = self.start(*arguments, "-for=10m")
-        deadline = time.monotonic() + 180
-        while not until():
-            assert process.poll() is None and time.monotonic() < deadline, process.communicate()[0]
-            time.sleep(0.2)
+
+        def is_injected():
+            if condition():
+                return True
+            assert process.poll() is None, process.communicate()[0]
+            return False
+
+        until(is_injected, 180, 0.2, f"the fault of {arguments}")
         return process
 
     def is_reachable(self):
@@ -224,7 +230,7 @@ def missing_device(project):
 
 
 def interrupt(project):
-    process = project.await_fault("freeze-datacenter", until=project.not_running)
+    process = project.await_fault("freeze-datacenter", condition=project.not_running)
     assert "another drill is running" in project.drill("flap", code=1)
     process.send_signal(signal.SIGINT)
     output, _ = process.communicate(timeout=120)
@@ -235,14 +241,11 @@ def crash(project):
     (project.directory / "both.toml").write_text(
         f"about = 'both'\n[[step]]\n{LINK}cut = true\n[[step]]\nbreak = 'kill'\nnodes = 'dc3'\n"
     )
-    process = project.await_fault("run", "both.toml", until=lambda: len(project.not_running()) == 2)
+    process = project.await_fault("run", "both.toml", condition=lambda: len(project.not_running()) == 2)
     assert not project.is_reachable()
     process.kill()
     process.wait()
-    deadline = time.monotonic() + 90
-    while not project.is_reachable():
-        assert time.monotonic() < deadline, "the cut has outlasted the drill"
-        time.sleep(0.5)
+    until(project.is_reachable, 90, 0.5, "the cut to end after the drill")
     assert 'Cleared "kill dc3"' in project.drill("clear")
     assert not project.not_running()
     assert "No drill has left a fault" in project.drill("clear")

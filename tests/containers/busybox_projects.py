@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
 
+from harness.cluster import until
+
 HERE = Path(__file__).resolve().parent
 BUSYBOX = HERE.parents[1] / "target/tools/busybox/busybox"
 IMAGE = f"causeway-busybox-{os.getpid()}"
@@ -34,10 +36,7 @@ def run(*command: str | Path) -> str:
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.5)
+    until(condition, TIMEOUT_SECONDS, 0.5, what)
 
 
 def service(datacenter: str | None, script: str = f"exec {SERVE}", **settings: object) -> Service:

@@ -18,12 +18,14 @@ import subprocess
 import sys
 import tempfile
 import textwrap
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
-ENVOY = DOCS.parent / "target/envoy/newest/envoy"
+from harness.cluster import NotYetError, until
+from harness.settings import ROOT
+
+DOCS = ROOT / "docs"
+ENVOY = ROOT / "target/envoy/newest/envoy"
 FOLDERS = ("start", "failover", "use", "mesh", "operate")
 TIMEOUT_SECONDS = 45
 
@@ -160,7 +162,7 @@ def passes(program: Path, page: str) -> bool:
         unshare = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
         if os.geteuid():
             unshare.append("--map-root-user")
-        command = [*unshare, sys.executable, str(Path(__file__).resolve()), "--isolated", page]
+        command = [*unshare, sys.executable, "-B", str(Path(__file__).resolve()), "--isolated", page]
         environment = {"HOME": home, "PATH": f"{home}:{os.environ['PATH']}:/usr/sbin"}
         return subprocess.run(command, cwd=home, env=environment, stdin=subprocess.DEVNULL).returncode == 0
 
@@ -188,18 +190,17 @@ def run_console(block: str) -> None:
 
 
 def run(command: str, expected: str) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while True:
+    def succeeds() -> bool:
         # Processes in the background would keep a pipe open.
         with tempfile.TemporaryFile("w+") as file:
             result = subprocess.run(["bash", "-c", SHELL + command], stdout=file, stderr=file, timeout=TIMEOUT_SECONDS)
             file.seek(0)
             output = file.read()
-        if result.returncode == 0 and matches(output, expected):
-            return
-        if time.monotonic() > deadline:
-            sys.exit(f"$ {command}\n{output}\nexit code {result.returncode}; the page shows:\n{expected}")
-        time.sleep(0.3)
+        if result.returncode != 0 or not matches(output, expected):
+            raise NotYetError(f"\n$ {command}\n{output}\nexit code {result.returncode}; the page shows:\n{expected}")
+        return True
+
+    until(succeeds, TIMEOUT_SECONDS, 0.3, "a command")
 
 
 def matches(output: str, expected: str) -> bool:

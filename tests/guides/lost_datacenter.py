@@ -17,7 +17,6 @@ import socket
 import subprocess
 import sys
 import threading
-import time
 import urllib.request
 from collections import Counter
 from collections.abc import Callable
@@ -25,6 +24,8 @@ from http.client import HTTPException
 from pathlib import Path
 
 from follow import DOCS, TIMEOUT_SECONDS, blocks, run, run_console
+
+from harness.cluster import NotYetError, until
 
 PAGE = DOCS / "failover/lost-datacenter.md"
 DATACENTERS = (1, 2, 3)
@@ -232,31 +233,29 @@ def stop_callers(callers: list[Caller]) -> None:
 
 
 def wait_for_answers(agent: str, answered_by: int) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while True:
-        try:
-            answers = [lookup(agent) for lookup in LOOKUPS]
-            if all(answer == [client_address(answered_by)] for answer in answers):
-                return
-            problem = f"its answers are {answers}"
-        except REQUEST_ERRORS as error:
-            problem = str(error)
-        if time.monotonic() > deadline:
-            sys.exit(f"the agent {agent} does not answer with the instance in dc{answered_by}: {problem}")
-        time.sleep(LOOKUP_INTERVAL_SECONDS)
+    def has_moved() -> bool:
+        answers = [lookup(agent) for lookup in LOOKUPS]
+        if any(answer != [client_address(answered_by)] for answer in answers):
+            raise NotYetError(f"its answers are {answers}")
+        return True
+
+    what = f"the agent {agent} to answer with the instance in dc{answered_by}"
+    until(has_moved, TIMEOUT_SECONDS, LOOKUP_INTERVAL_SECONDS, what, retry_on=REQUEST_ERRORS)
 
 
 def check_phase(phase: str, callers: list[Caller], lookups_min: int = LOOKUPS_MIN) -> None:
     """Waits until each caller has completed `lookups_min` more lookups. Exits if any lookup so far went wrong."""
     before = {caller: caller.lookups for caller in callers}
-    deadline = time.monotonic() + PHASE_TIMEOUT_SECONDS
-    while behind := [caller.name for caller in callers if caller.lookups - before[caller] < lookups_min]:
-        if time.monotonic() > deadline:
-            exit_on_failures(phase, callers)
-            sys.exit(f"{phase}: fewer than {lookups_min} lookups by {', '.join(behind)}")
-        time.sleep(LOOKUP_INTERVAL_SECONDS)
 
-    exit_on_failures(phase, callers)
+    def have_completed() -> bool:
+        if behind := [caller.name for caller in callers if caller.lookups - before[caller] < lookups_min]:
+            raise NotYetError(f"too few by {', '.join(behind)}")
+        return True
+
+    try:
+        until(have_completed, PHASE_TIMEOUT_SECONDS, LOOKUP_INTERVAL_SECONDS, f"{lookups_min} lookups ({phase})")
+    finally:
+        exit_on_failures(phase, callers)
     print(f"  {phase}: {sum(caller.lookups - before[caller] for caller in callers)} lookups", flush=True)
 
 

@@ -15,14 +15,33 @@ T = TypeVar("T")
 MARK = "/v1/kv/bench/mark"
 
 
-def until(condition: Callable[[], T | None], timeout: float, interval: float = 0.01, what: str = "a condition") -> T:
-    """Calls `condition` until its result is true, and returns the result."""
+class NotYetError(Exception):
+    """A condition of `until` raises this error to say why it is not met."""
+
+
+def until(
+    condition: Callable[[], T | None],
+    timeout: float,
+    interval: float = 0.01,
+    what: str = "a condition",
+    retry_on: tuple[type[Exception], ...] = (),
+) -> T:
+    """Calls `condition` until its result is true, and returns the result. Raises `RuntimeError` after the timeout.
+
+    The condition is also repeated if it raises `NotYetError` or an error in `retry_on`. A timeout shows the last one.
+    """
     deadline = time.monotonic() + timeout
-    while not (result := condition()):
+    retried: tuple[type[Exception], ...] = (NotYetError, *retry_on)
+    reason = ""
+    while True:
+        try:
+            if result := condition():
+                return result
+        except retried as error:
+            reason = f": {error}"
         if time.monotonic() > deadline:
-            raise RuntimeError(f"timed out after {timeout} s waiting for {what}")
+            raise RuntimeError(f"timed out after {timeout} s waiting for {what}{reason}")
         time.sleep(interval)
-    return result
 
 
 class Cluster:

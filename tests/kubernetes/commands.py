@@ -8,8 +8,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from harness.cluster import until
+from harness.settings import ROOT
+
 HERE = Path(__file__).resolve().parent
-GUIDE = (HERE.parents[1] / "docs/start/kubernetes.md").read_text()
+GUIDE = (ROOT / "docs/start/kubernetes.md").read_text()
 
 # Variables last from one command to the next.
 PREAMBLE = """
@@ -29,16 +32,12 @@ def shell(command: str, status: int = 0) -> str:
 
 def wait_for(what: str, condition: Callable[[], object], seconds: float = 90, interval: float = 0.5) -> float:
     """Returns the time at which the condition was first seen to hold."""
-    deadline = time.monotonic() + seconds
-    cause = ""
-    while time.monotonic() < deadline:
-        try:
-            if condition():
-                return time.monotonic()
-        except (OSError, KeyError, AssertionError) as error:
-            cause = str(error)
-        time.sleep(interval)
-    raise AssertionError(f"waited {seconds} s for {what}\n{cause}")
+    try:
+        until(condition, seconds, interval, what, retry_on=(OSError, KeyError, AssertionError))
+    except RuntimeError as error:
+        # The scenarios handle a timeout like any other failed assertion.
+        raise AssertionError(str(error)) from None
+    return time.monotonic()
 
 
 def blocks(heading: str) -> list[tuple[str, str]]:

@@ -14,7 +14,8 @@ environment() { # CLIENT
   "$environments/$1/bin/python" -m pip install --quiet --disable-pip-version-check "$1"
 }
 
-work=$(mktemp -d)
+# shellcheck source=tests/harness.sh
+source tests/harness.sh
 pids=()
 finish() {
   status=$?
@@ -37,18 +38,6 @@ start() { # NODE ADDRESS DC FLAGS...
     -data-dir "$work/$node" "$@" >>"$work/$node.log" 2>&1 &
   pids+=($!)
   pid_of[$node]=$!
-}
-# Scripts for slower clients increase this number of seconds.
-await_max=20
-await() { # WHAT COMMAND...
-  local what=$1 end=$((SECONDS + await_max))
-  shift
-  while [ $SECONDS -le $end ]; do
-    if "$@" >/dev/null 2>&1; then return; fi
-    sleep 0.1
-  done
-  echo "$0: timed out after $await_max s: $what" >&2
-  exit 1
 }
 ask() { dig +short +time=2 +tries=1 -p 8600 "$@"; }
 expect() { # EXPECTED QUESTION...

@@ -27,10 +27,6 @@ start client "$client" dc1 -retry-join "$server" -config-file "$work/agent.json"
 "$consul" agent -dev -node=other -bind="$other" -client="$other" -config-file="$work/agent.json" >"$work/other.log" 2>&1 &
 pids+=($!)
 call() { curl -fsS -H "X-Consul-Token: $token" -X "$1" "http://$CONSUL_HTTP_ADDR/v1/$2" ${3:+-d "$3"}; } # METHOD PATH [BODY]
-fail() {
-  echo "$0: $*" >&2
-  exit 1
-}
 for address in $client $other; do
   await "$address has a certificate authority" "$consul" connect ca get-config -http-addr="$address:8500"
 done

@@ -13,16 +13,12 @@ binary=$(realpath "$1")
 reports=$(realpath -m "$2")
 envoy=$(realpath "$(dirname "$0")/../../target/envoy/newest/envoy")
 here=$(realpath "$(dirname "$0")")
-work=$(mktemp -d)
+# shellcheck source=tests/harness.sh
+source "$here/../harness.sh"
+await_max=60 await_attempts_min=300 await_interval=0.2
 envoy_image=causeway$$-envoy
 federations=0
-compose() {
-  if docker compose version >/dev/null 2>&1; then
-    docker compose -p "$project" "$@"
-  else
-    docker-compose -p "$project" "$@"
-  fi
-}
+compose() { docker_compose -p "$project" "$@"; }
 finish() {
   status=$?
   if [ -e "$work/federation" ]; then
@@ -36,16 +32,6 @@ finish() {
 }
 trap finish EXIT
 
-await() { # WHAT COMMAND...
-  local what=$1
-  shift
-  for _ in $(seq 300); do
-    if "$@" >"$work/await.log" 2>&1; then return; fi
-    sleep 0.2
-  done
-  echo "$0: timed out after 60 s: $what; last output: $(tail -n 5 "$work/await.log")" >&2
-  exit 1
-}
 get() { curl -fsS --max-time 5 "http://127.0.0.1:850$1/v1/$2"; }
 put() { curl -fsS --max-time 5 -X PUT -d "$3" "http://127.0.0.1:850$1/v1/$2"; }
 reads() { [ "$(get "$1" "$2")" = "$3" ]; }

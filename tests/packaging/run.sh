@@ -31,7 +31,9 @@ cgroups=$(findmnt --noheadings --first-only --output TARGET --types cgroup2) || 
   echo "$0: needs cgroup2, which is not mounted" >&2
   exit 1
 }
-work=$(mktemp -d)
+# shellcheck source=tests/harness.sh
+source tests/harness.sh
+await_max=20 await_attempts_min=200
 root=$work/root
 cgroup=$cgroups/${work##*/}
 boot=
@@ -47,22 +49,9 @@ finish() {
   exit $status
 }
 trap finish EXIT
-fail() {
-  echo "$0: $*" >&2
-  exit 1
-}
 inside() { # COMMAND...
   nsenter --target "$(pgrep --parent "$boot")" --all \
     env --ignore-environment --chdir=/ PATH=/usr/sbin:/usr/bin "$@"
-}
-await() { # WHAT COMMAND...
-  local what=$1
-  shift
-  for _ in $(seq 200); do
-    if "$@" >/dev/null 2>&1; then return; fi
-    sleep 0.1
-  done
-  fail "timed out after 20 s: $what"
 }
 is() { # EXPECTED COMMAND...
   local expected=$1

@@ -7,32 +7,25 @@ set -euo pipefail
 binary=$(realpath "$1")
 cd "$(dirname "$0")/../.."
 
+# shellcheck source=tests/harness.sh
+source tests/harness.sh
+await_max=90 await_attempts_min=90 await_interval=1
 project=causeway-shell-$$
 export IMAGE=$project:shell
 plain=$project:plain
-compose() {
-  local program=(docker-compose)
-  if docker compose version >/dev/null 2>&1; then program=(docker compose); fi
-  "${program[@]}" --project-name "$project" --file tests/packaging/shell_image.yml "$@"
-}
+compose() { docker_compose --project-name "$project" --file tests/packaging/shell_image.yml "$@"; }
 finish() {
   status=$?
   if [ $status -ne 0 ]; then compose logs --no-color --tail 15 || true; fi
   compose down --volumes --timeout 0 >/dev/null 2>&1 || true
   docker image rm "$IMAGE" "$plain" >/dev/null 2>&1 || true
+  rm -rf "$work"
   exit $status
 }
 trap finish EXIT
-fail() {
-  echo "$0: $*" >&2
-  exit 1
-}
-await_healthy() { # CONTAINER
-  for _ in $(seq 90); do
-    if [ "$(docker inspect --format '{{.State.Health.Status}}' "$1")" = healthy ]; then return; fi
-    sleep 1
-  done
-  fail "not healthy after 90 s: $(docker inspect --format '{{.Name}} {{json .State.Health.Log}}' "$1")"
+is_healthy() { # CONTAINER
+  docker inspect --format '{{.Name}} {{json .State.Health.Log}}' "$1"
+  [ "$(docker inspect --format '{{.State.Health.Status}}' "$1")" = healthy ]
 }
 settings() { # IMAGE
   docker image inspect --format '{{json .Config}}' "$1"
@@ -51,7 +44,7 @@ export CAUSEWAY_SHARED_SECRET
 output=$(compose up --detach 2>&1) || fail "cannot start the containers: $output"
 for service in server script client; do
   container=$(compose ps --quiet $service)
-  await_healthy "$container"
+  await "$service is healthy" is_healthy "$container"
   docker top "$container" -o uid,pid,args | grep -E '^ *100 .* agent' >/dev/null || fail "$service does not run as consul"
 done
 [ "$(compose exec -T server consul kv get greeting)" = hello ] || fail "the script did not store its key"

@@ -212,9 +212,12 @@ impl DatacenterDrain {
     /// Returns the percentage of the lookups of a service that other datacenters answer, for callers
     /// inside or outside of the datacenter.
     pub fn share_for(&self, service: &str, is_inside: bool) -> u8 {
-        if !self.selects(service) || self.is_suspended(service) {
-            return 0;
-        }
+        let is_moved = self.selects(service) && !self.is_suspended(service);
+        if is_moved { self.moved_percent(is_inside) } else { 0 }
+    }
+
+    /// Returns [`Self::share_for`] of the services that the drain moves.
+    pub fn moved_percent(&self, is_inside: bool) -> u8 {
         let share = self.share.min(100);
         if is_inside { share.saturating_sub(50) * 2 } else { share.min(50) * 2 }
     }

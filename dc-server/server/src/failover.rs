@@ -117,8 +117,8 @@ pub struct Failover {
     /// not reveal changes of hidden instances.
     changes: VisibleChanges,
     observations: ArcSwap<Observations>,
-    /// Increases when `observations` change in a way that no catalog version shows, such as a drain that
-    /// another datacenter reports. That invalidates cached decisions and wakes blocking queries.
+    /// Increases when `observations` change in a way that no catalog version shows, such as a mirror that
+    /// has become too old. That invalidates cached decisions and wakes blocking queries.
     observations_version: watch::Sender<u64>,
     /// `None` unless this server is the leader.
     survey: ArcSwapOption<Survey>,

@@ -17,6 +17,7 @@ use api::{catalog::fold, config_entry::SERVICE_RESOLVER, rpc::RpcError};
 use host::blocking::in_place;
 use raft::Raft;
 use state::{
+    ChangeSet,
     catalog::{CatalogPart, FoldedKey},
     command::support::CommandGroup,
     failovers::FailoverTable,
@@ -75,9 +76,9 @@ pub struct FailoverRecorder {
     checked: Option<FailoverRules>,
     moves: MoveReporter,
     shares: ShareSampler,
-    /// The rules at the last check, as leader or follower. If the present rules differ, the shares of all
-    /// services are sampled again.
-    sampled: Option<FailoverRules>,
+    /// The rules and the effect of drains at the last check, as leader or follower. If the present ones differ, the
+    /// shares of all services are sampled again.
+    sampled: Option<(FailoverRules, u64)>,
 }
 
 /// The inputs that all services share. If one of them changes, every service must be checked again.
@@ -139,14 +140,14 @@ impl FailoverRecorder {
         self.shares.mark(&due);
 
         let rules = FailoverRules::of(&view, &self.failover);
-        if self.sampled.as_ref() != Some(&rules) {
+        let sampled = Some((rules.clone(), view.drain_effect()));
+        if self.sampled != sampled {
             self.shares.mark_all();
-            self.sampled = Some(rules.clone());
+            self.sampled = sampled;
         }
 
         let drains_index = view.rules().drains().index();
         if std::mem::replace(&mut self.drains_index, drains_index) != drains_index {
-            self.shares.mark_all();
             due.extend(self.drain_dependents.iter().cloned());
         }
 
@@ -215,16 +216,15 @@ impl FailoverRecorder {
         let observations =
             Arc::new(Observations { counts: self.counts.counts.clone(), drains, limits, outages });
         let observed = view.clone().with_observations(observations.clone());
-        let has_new_drains = !observed.has_same_drains(&view);
-        let wakes_lookups = has_new_drains
-            || !limited.is_empty()
-            || observations.outages.changes_decisions(&before.outages);
-        if has_new_drains {
-            self.shares.mark_all();
-        }
+        let has_new_drains = observations.drains != before.drains;
+        let wakes_lookups =
+            !limited.is_empty() || observations.outages.changes_decisions(&before.outages);
         changed.extend(limited);
 
         self.failover.observations.store(observations);
+        if has_new_drains {
+            self.raft.view().watches().wake(&ChangeSet { drains: true, ..ChangeSet::default() });
+        }
         if wakes_lookups {
             self.failover.observations_version.send_modify(|version| *version += 1);
         }

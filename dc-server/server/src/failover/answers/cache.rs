@@ -86,7 +86,7 @@ struct RulesVersion {
     rules: u64,
     /// The indexes of the service's stored failover and sizes; 0 for a record that does not exist.
     records: [u64; 2],
-    /// Index of the last change of the stored drains.
+    /// The value of [`FederationView::drain_effect`].
     drains: u64,
     /// The value of [`Failover::observations_version`].
     observations: u64,
@@ -103,6 +103,11 @@ impl CachedDecision {
     /// Returns the parts of catalogs that the decision has read.
     pub(super) fn catalog_parts(&self) -> impl Iterator<Item = (&Datacenter, &CatalogPart)> {
         self.versions.iter().map(|(dc, part, _)| (dc, part))
+    }
+
+    /// Returns the [`FederationView::drain_effect`] with which the decision was made.
+    pub(super) fn drain_effect(&self) -> u64 {
+        self.rules.drains
     }
 
     /// Returns the index of the answer with its lineage, which tells with which other indexes it
@@ -151,6 +156,8 @@ impl Failover {
         // Read the versions before the view, so that a concurrent change invalidates the decision.
         let rules = self.rules_version(&states.local, key);
         let view = self.view_for(states, key.remote_caller.as_ref())?;
+        // The effect of drains can return to an earlier value, so it must be that of the view.
+        let rules = RulesVersion { drains: view.drain_effect(), ..rules };
         let Some(decision) = decide(&view, &key.subject)? else { return Ok(None) };
 
         let cached =
@@ -210,6 +217,7 @@ impl Failover {
 
     fn rules_version(&self, state: &CurrentState, key: &DecisionKey) -> RulesVersion {
         let service = key.subject.as_service().map(|service| &service.name);
+        let caller = key.remote_caller.as_ref().unwrap_or(self.home());
         let indexes = |name| [state.failovers().index_of(name), state.sizes().index_of(name)];
         RulesVersion {
             federation: self
@@ -218,7 +226,7 @@ impl Failover {
                 .sum(),
             rules: key.subject.rules_index(state),
             records: service.map(indexes).unwrap_or_default(),
-            drains: state.drains().index(),
+            drains: self.observations.load().drain_effect(state, caller),
             observations: *self.observations_version.borrow(),
         }
     }

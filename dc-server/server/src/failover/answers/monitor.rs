@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use answers::forecast::Reason;
 use api::rpc::{Blocking, RpcError};
-use futures::future::{BoxFuture, select_all};
+use futures::future::{BoxFuture, select, select_all};
 use state::{
     catalog::CatalogPart,
     watch::{StateWatch, WatchTopic},
@@ -38,6 +38,8 @@ pub(super) struct ChangeWatcher {
     retry_at: Option<Instant>,
     /// The watches behind `changed`. Dropping a watch would end its notifications.
     watches: Vec<StateWatch>,
+    /// The datacenter of the callers, and the effect that drains had on them when the decision was made.
+    drain_effect: Option<(Datacenter, u64)>,
 }
 
 impl ChangeWatcher {
@@ -92,12 +94,28 @@ impl Failover {
     ) {
         let until = watcher.retry_at.map_or(until, |retry_at| retry_at.min(until));
         let changed = pin!(async {
-            let _timed_out = timeout_at(until, select_all(watcher.changed.iter_mut())).await;
+            let drains = pin!(self.wait_for_drains(watcher.drain_effect.as_ref()));
+            let changes = select(select_all(watcher.changed.iter_mut()), drains);
+            let _timed_out = timeout_at(until, changes).await;
             if !pause.is_zero() {
                 sleep(pause).await;
             }
         });
         self.local.queries.woken().run(changed).await;
+    }
+
+    /// Waits until drains have another effect on the callers than the `known` one. Half of the steps of a drain move
+    /// other callers, and each step may arrive twice: reported and stored.
+    async fn wait_for_drains(&self, known: Option<&(Datacenter, u64)>) {
+        let Some((caller, known)) = known else { return std::future::pending().await };
+        let watch = self.local.view.watches().watch(vec![WatchTopic::Drains]);
+        loop {
+            let changed = watch.changed();
+            if self.observations.load().drain_effect(&self.local.view.load(), caller) != *known {
+                return;
+            }
+            changed.await;
+        }
     }
 
     /// Returns when a blocking query times out. Jitter keeps clients from all asking again at the same
@@ -118,6 +136,7 @@ impl Failover {
         for (dc, part) in cached.into_iter().flat_map(CachedDecision::catalog_parts) {
             self.watch_catalog(&mut watcher, dc, part.clone());
         }
+        watcher.drain_effect = cached.map(|cached| (cached.caller.clone(), cached.drain_effect()));
 
         let mut states = self.states();
         let is_current = match (cached, &key.subject) {

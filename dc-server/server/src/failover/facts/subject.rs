@@ -176,17 +176,16 @@ impl FailoverSubject {
         }
     }
 
-    /// Returns the topics that announce changes of the lookup's rules: its resolvers and stored failover or
-    /// its prepared query, and drains.
+    /// Returns the topics that announce changes of the lookup's rules: its resolvers and stored failover, or
+    /// its prepared query.
     pub fn topics(&self) -> Vec<WatchTopic> {
-        let own = match self {
+        match self {
             Self::Service(service) => {
                 let resolvers = WatchTopic::ConfigKind(SERVICE_RESOLVER.into());
                 vec![resolvers, WatchTopic::Failover(fold(&service.name))]
             }
             Self::Query { .. } => vec![WatchTopic::Queries],
-        };
-        own.into_iter().chain([WatchTopic::Drains]).collect()
+        }
     }
 }
 

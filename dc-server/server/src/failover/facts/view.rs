@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     sync::Arc,
     time::Duration,
 };
@@ -67,6 +68,37 @@ pub struct Observations {
     /// cached lookups and forecasts see a change at the same time.
     pub limits: CallerLimitTable,
     pub outages: Outages,
+}
+
+impl Observations {
+    /// Returns the active drain of a datacenter, whether it is stored in `state` or only reported by
+    /// another datacenter.
+    fn drain<'a>(
+        &'a self,
+        state: &'a CurrentState,
+        dc: &Datacenter,
+    ) -> Option<&'a DatacenterDrain> {
+        let stored = state.drains().get(dc);
+        let reported = self.drains.get(dc);
+        reported
+            .filter(|reported| stored.is_none_or(|stored| reported.supersedes(stored)))
+            .or(stored)
+            .filter(|drain| drain.is_active())
+    }
+
+    /// Returns a hash of what the drains do to the lookups of the callers in `home`. It stays the same when a reported
+    /// drain is stored, when a drain pauses, and during the steps that only move other callers.
+    pub fn drain_effect(&self, state: &CurrentState, home: &Datacenter) -> u64 {
+        let stored = state.drains().all().map(|drain| &drain.datacenter);
+        let only_reported = self.drains.keys().filter(|dc| state.drains().get(dc).is_none());
+        let effects = stored.chain(only_reported).filter_map(|dc| {
+            let drain = self.drain(state, dc)?;
+            let percent = drain.moved_percent(dc == home);
+            let effect = (dc, percent, &drain.services, &drain.suspended);
+            (percent > 0).then(|| BuildHasherDefault::<DefaultHasher>::new().hash_one(effect))
+        });
+        effects.fold(0, u64::wrapping_add)
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -257,24 +289,9 @@ impl FederationView {
         Ok(size::follow(before, count, new))
     }
 
-    /// Returns the latest drain of a datacenter, whether it is stored here or only reported by
-    /// another datacenter. The drain may have ended.
-    fn drain(&self, dc: &Datacenter) -> Option<&DatacenterDrain> {
-        let stored = self.rules.drains().get(dc);
-        let reported = self.observations.drains.get(dc);
-        reported
-            .filter(|reported| stored.is_none_or(|stored| reported.supersedes(stored)))
-            .or(stored)
-    }
-
-    /// Returns whether decisions follow the same drains in both views. The report of a stored drain makes no difference.
-    pub(crate) fn has_same_drains(&self, other: &Self) -> bool {
-        [self, other].into_iter().all(|view| {
-            let stored = view.rules.drains().all().map(|drain| &drain.datacenter);
-            stored
-                .chain(view.observations.drains.keys())
-                .all(|dc| self.drain(dc) == other.drain(dc))
-        })
+    /// Returns [`Observations::drain_effect`] for the callers of this view.
+    pub fn drain_effect(&self) -> u64 {
+        self.observations.drain_effect(&self.rules, self.home())
     }
 
     pub fn default_policy(&self) -> Option<&FailoverPolicy> {
@@ -344,7 +361,7 @@ impl FederationView {
         if self.assumed_drained.contains(dc) {
             return 100;
         }
-        let drain = self.drain(dc).filter(|drain| drain.is_active());
+        let drain = self.observations.drain(&self.rules, dc);
         drain.map_or(0, |drain| drain.share_for(service, dc == self.home()))
     }
 
@@ -414,21 +431,48 @@ fn application_names(state: &CurrentState) -> impl Iterator<Item = Text> + '_ {
 
 #[cfg(test)]
 mod tests {
+    use topology::drain::DrainState;
+
     use super::*;
     use crate::failover::fixture::{TestFederation, dc};
 
-    #[test]
-    fn only_the_report_of_a_later_step_changes_the_drains() {
-        let step = |version| DatacenterDrain { version, ..DatacenterDrain::new(dc(2)) };
-        let mut federation = TestFederation::new(2);
-        federation.store_drain(1, step(2));
-        let stored = federation.views().remove(0);
+    fn step(version: u64, share: u8) -> DatacenterDrain {
+        let state = DrainState::Draining;
+        DatacenterDrain { version, share, state, ..DatacenterDrain::new(dc(2)) }
+    }
 
-        for (version, is_same) in [(1, true), (2, true), (3, false)] {
-            let drains = Arc::new(BTreeMap::from([(dc(2), step(version))]));
-            let observations = Arc::new(Observations { drains, ..Observations::default() });
-            let reported = stored.clone().with_observations(observations);
-            assert_eq!(reported.has_same_drains(&stored), is_same, "{version}");
+    /// Returns the views of dc1 and dc2 with a stored and a reported drain.
+    fn views(stored: &DatacenterDrain, reported: &DatacenterDrain) -> Vec<FederationView> {
+        let mut federation = TestFederation::new(2);
+        federation.store_drain(1, stored.clone());
+        federation.store_drain(2, stored.clone());
+        let drains = Arc::new(BTreeMap::from([(dc(2), reported.clone())]));
+        let observations = Arc::new(Observations { drains, ..Observations::default() });
+        let observe = |view: FederationView| view.with_observations(observations.clone());
+        federation.views().into_iter().map(observe).collect()
+    }
+
+    #[test]
+    fn the_effect_of_drains_changes_exactly_when_lookups_move() {
+        let drains = [
+            step(1, 0),
+            step(2, 30),
+            DatacenterDrain { paused: "errors".to_owned(), ..step(3, 30) },
+            DatacenterDrain { suspended: vec!["web".to_owned()], ..step(4, 30) },
+            DatacenterDrain { services: vec!["web".to_owned()], ..step(5, 30) },
+            step(6, 50),
+            step(7, 80),
+            DatacenterDrain { state: DrainState::Returned, ..step(8, 80) },
+        ];
+        let pairs = drains.iter().flat_map(|stored| drains.iter().map(move |it| (stored, it)));
+        let all = Vec::from_iter(pairs.map(|(stored, reported)| views(stored, reported)));
+        let moved =
+            |view: &FederationView| ["web", "db"].map(|it| view.drained_percent(&dc(2), it));
+
+        for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
+            for (one, other) in one.iter().zip(other) {
+                assert_eq!(one.drain_effect() == other.drain_effect(), moved(one) == moved(other));
+            }
         }
     }
 }

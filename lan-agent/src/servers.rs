@@ -10,7 +10,7 @@
 //!
 //! All functions are pure: the caller provides members, connection states and the current time.
 
-pub(crate) mod coalescer;
+pub mod coalescer;
 pub mod fallback;
 pub mod first_cluster;
 pub mod leader;

@@ -27,7 +27,7 @@ const CALLS_MAX: usize = 16 * 1024;
 
 /// The calls in progress. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Coalescer<K, T = Answer> {
+pub struct Coalescer<K, T = Answer> {
     calls: Arc<Mutex<CallTable<K, T>>>,
     /// See [`JOIN_WINDOW`].
     join_window: Duration,
@@ -43,7 +43,7 @@ struct InFlightCall<T> {
 
 /// Receives the result of a call.
 #[derive(Clone)]
-pub(crate) struct PendingCall<T = Answer> {
+pub struct PendingCall<T = Answer> {
     started: Instant,
     /// Shared with the call before it, for which it waits.
     progress: Progress,
@@ -108,11 +108,7 @@ where
 
     /// Joins the current call for `key`, or starts one with `send`. The call continues if its
     /// callers are dropped. Returns `None` if there are too many calls.
-    pub(crate) fn join_current<F>(
-        &self,
-        key: &K,
-        send: impl FnOnce() -> F,
-    ) -> Option<PendingCall<T>>
+    pub fn join_current<F>(&self, key: &K, send: impl FnOnce() -> F) -> Option<PendingCall<T>>
     where
         F: Future<Output = Result<T, RpcError>> + Send + 'static,
     {
@@ -177,7 +173,7 @@ impl<T: Clone> PendingCall<T> {
     }
 
     /// Waits for the result until the deadline, or while a long one arrives.
-    pub(crate) async fn answer(self, deadline: Instant) -> Result<T, RpcError> {
+    pub async fn answer(self, deadline: Instant) -> Result<T, RpcError> {
         let timeout = |_| Err(RpcError::Deadline("no server answered in time".to_owned()));
         let stopped = || Err(RpcError::Disconnected("this agent is stopping".to_owned()));
         let progress = self.progress.clone();

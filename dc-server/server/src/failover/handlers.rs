@@ -63,6 +63,7 @@ impl FailoverHandlers {
             usage: usage.clone(),
             forecasts: forecasts.clone(),
             readiness: readiness.clone(),
+            running_forecasts: Default::default(),
         });
 
         Self { signals, usage, returns, forecasts, readiness, drains }

@@ -14,6 +14,7 @@ use api::{
     },
 };
 use host::blocking::in_place;
+use lan_agent::servers::coalescer::Coalescer;
 use tokio::time::Instant;
 use topology::{
     Datacenter,
@@ -58,6 +59,8 @@ pub struct DrainRequests {
     pub(crate) usage: Arc<UsageRequests>,
     pub(crate) forecasts: Arc<ForecastRequests>,
     pub(crate) readiness: Arc<ReadinessRequests>,
+    /// The forecasts that are being calculated, by the datacenter and the version of their drain.
+    pub(crate) running_forecasts: Coalescer<(Datacenter, u64), Arc<FailoverReport>>,
 }
 
 impl DrainRequests {
@@ -154,7 +157,8 @@ impl DrainRequests {
         }
 
         let facts = self.readiness.federation_facts(request).await?;
-        let gathered = self.readiness.gather_readiness(request, dc, facts).await?;
+        let forecast = self.forecasts.loss_report(request, dc).await?;
+        let gathered = self.readiness.gather(dc, forecast.into(), facts);
         let exists = |name: &String| {
             let mut known = gathered.failover.services.iter();
             known.any(|report| is_same_name(&report.service, name))
@@ -176,16 +180,38 @@ impl DrainRequests {
         Ok(found)
     }
 
+    /// Asks all datacenters for their forecasts of the loss of a drained datacenter. The coordinator and all readers of
+    /// the status share a calculation that began after the drain's last change. Reads are stale, because servers without a
+    /// leader answer lookups, too.
+    pub(super) async fn drain_forecast(
+        &self,
+        drain: &DatacenterDrain,
+    ) -> Result<Arc<FailoverReport>, RpcError> {
+        let request = self.forecasts.forecast_request(Operation::DrainStatus);
+        let request = RpcRequest { consistency: Consistency::Stale, ..request };
+        let deadline = request.deadline;
+        let forecasts = self.forecasts.clone();
+        let dc = drain.datacenter.clone();
+        let calculate = || async move { forecasts.loss_report(&request, &dc).await.map(Arc::new) };
+
+        let key = (drain.datacenter.clone(), drain.version);
+        match self.running_forecasts.join_current(&key, calculate) {
+            Some(running) => running.answer(deadline + PEER_TIMEOUT).await,
+            None => Err(RpcError::Busy("too many forecasts are running: retry later".to_owned())),
+        }
+    }
+
     /// Returns the forecast for the loss of a drained datacenter, the objections to its drain that are
     /// not overridden, and its remaining callers. Reads are stale, so that datacenters without a leader answer, too.
     pub(super) async fn examine_drain(
         &self,
         drain: &DatacenterDrain,
-    ) -> Result<(FailoverReport, Vec<Finding>, Option<CallerList>), RpcError> {
+    ) -> Result<(Arc<FailoverReport>, Vec<Finding>, Option<CallerList>), RpcError> {
         let request = self.forecasts.forecast_request(Operation::DrainStatus);
         let request = RpcRequest { consistency: Consistency::Stale, ..request };
         let facts = self.readiness.federation_facts(&request).await?;
-        let gathered = self.readiness.gather_readiness(&request, &drain.datacenter, facts).await?;
+        let gathered =
+            self.readiness.gather(&drain.datacenter, self.drain_forecast(drain).await?, facts);
         let facts = self.readiness.readiness_facts(&drain.datacenter, &gathered);
         let mut found = in_place(|| objections(&facts, &drain.services));
         found.retain(|finding| !is_overridden(&drain.overrides, finding));

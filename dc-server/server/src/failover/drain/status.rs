@@ -6,7 +6,7 @@ use std::sync::Arc;
 use answers::{drain::DrainStatus, forecast::FailoverReport};
 use api::{
     acl::{Authorizer, Resource},
-    rpc::{Answer, Consistency, Operation, RpcError, RpcRequest, mesh::Traffic},
+    rpc::{Answer, RpcError, RpcRequest, mesh::Traffic},
 };
 use futures::future::join_all;
 use topology::{
@@ -49,15 +49,6 @@ impl DrainRequests {
         self.context.federation_answer(state.drains().index().max(1), &statuses)
     }
 
-    /// Asks all datacenters for their forecasts of the loss of `dc`. Reads are stale, because
-    /// servers without a leader answer lookups, too.
-    async fn stale_loss_report(&self, dc: &Datacenter) -> Result<FailoverReport, RpcError> {
-        let request = self.forecasts.forecast_request(Operation::DrainStatus);
-        self.forecasts
-            .loss_report(&RpcRequest { consistency: Consistency::Stale, ..request }, dc)
-            .await
-    }
-
     pub(crate) async fn statuses(
         &self,
         request: &RpcRequest,
@@ -79,16 +70,16 @@ impl DrainRequests {
         let reports = join_all(drains.iter().map(async |drain| {
             let is_needed = matches!(drain.state, DrainState::Drained | DrainState::Returning)
                 || is_overdue(drain);
-            if is_needed { self.stale_loss_report(&drain.datacenter).await.ok() } else { None }
+            if is_needed { self.drain_forecast(drain).await.ok() } else { None }
         }));
         let (usage, reports, stretched) =
             tokio::join!(usage, reports, self.context.stretched_datacenters());
 
         let view = self.failover.view();
-        let status = |(mut drain, report): (DatacenterDrain, Option<FailoverReport>)| {
+        let status = |(mut drain, report): (DatacenterDrain, Option<Arc<FailoverReport>>)| {
             let dc = &drain.datacenter;
             let should_return = is_overdue(&drain) || drain.state == DrainState::Returning;
-            let awaited = report.as_ref().filter(|_| waits_for_instances(&drain));
+            let awaited = report.as_deref().filter(|_| waits_for_instances(&drain));
             let instances = || instances_obstacle(&drain, awaited?);
             let obstacle = health_obstacle(dc, view.health(dc)).or_else(|| {
                 if access.here().view(&[Resource::Service]) == 0 {
@@ -101,7 +92,7 @@ impl DrainRequests {
             let mut status = usage_status(&drain, &usage);
             status.return_waits_for = obstacle.filter(|_| should_return);
             status.leader_of = leaders_in_site(&drain, &stretched);
-            check_drained(&mut drain, &mut status, report.as_ref(), access);
+            check_drained(&mut drain, &mut status, report.as_deref(), access);
             hide_in_drain(&mut drain, access);
 
             let dc = drain.datacenter.clone();

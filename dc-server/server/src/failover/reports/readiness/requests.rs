@@ -65,7 +65,7 @@ pub(crate) struct FederationFacts {
 
 /// The answers of all datacenters about the loss of one of them. [`ReadinessFacts`] borrows from these.
 pub(crate) struct GatheredFacts {
-    pub(crate) failover: FailoverReport,
+    pub(crate) failover: Arc<FailoverReport>,
     federation: Arc<FederationFacts>,
     others: Vec<OtherDatacenter>,
 }
@@ -172,7 +172,8 @@ impl ReadinessRequests {
         dc: &Datacenter,
         facts: &Arc<FederationFacts>,
     ) -> Result<ReadinessReport, RpcError> {
-        let gathered = self.gather_readiness(request, dc, facts.clone()).await?;
+        let forecast = self.forecasts.loss_report(request, dc).await?;
+        let gathered = self.gather(dc, forecast.into(), facts.clone());
         let facts = self.readiness_facts(dc, &gathered);
         let mut report = in_place(|| super::evaluate(&facts, self.context.unix_time_ms()));
         report.state = self.datacenter_state(dc);
@@ -197,16 +198,15 @@ impl ReadinessRequests {
         Ok(Arc::new(FederationFacts { weights, measured_use, usage, stretched }))
     }
 
-    /// Asks all datacenters where their lookups would go without `dc`.
-    pub(crate) async fn gather_readiness(
+    /// Adds the state of the other datacenters to `failover`, the forecast for the loss of `dc`.
+    pub(crate) fn gather(
         &self,
-        request: &RpcRequest,
         dc: &Datacenter,
+        failover: Arc<FailoverReport>,
         federation: Arc<FederationFacts>,
-    ) -> Result<GatheredFacts, RpcError> {
-        let failover = self.forecasts.loss_report(request, dc).await?;
+    ) -> GatheredFacts {
         let others = self.other_datacenters(dc, &federation);
-        Ok(GatheredFacts { failover, federation, others })
+        GatheredFacts { failover, federation, others }
     }
 
     pub(crate) fn readiness_facts<'a>(

@@ -4,7 +4,7 @@
 //! one change wakes ten thousand blocking queries, Raft's heartbeats would wait behind all of them at
 //! each step, and the followers would start an election. Therefore such futures are woken through a
 //! queue. It passes only a few wake-ups on to tokio, and the next one whenever one of these futures
-//! runs. All other tasks bypass the queue:
+//! runs. All other tasks bypass the queue, and run before that next wake-up:
 //!
 //! ```text
 //! without   q1 q2 q3 ... q10000  heartbeat
@@ -14,12 +14,13 @@
 use std::{
     collections::VecDeque,
     future::poll_fn,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::Arc,
     task::{Context, Poll, Wake, Waker},
 };
 
 use parking_lot::Mutex;
+use tokio::task::yield_now;
 
 /// Clones share the queue.
 #[derive(Debug, Clone)]
@@ -99,11 +100,17 @@ impl WakeQueue {
                 state.0 = EntryState::Runnable;
                 let task = state.1.clone();
                 drop((state, turns));
-                return task.wake();
+                return wake_last(&task);
             }
         }
         turns.free += 1;
     }
+}
+
+/// Wakes a task as if it had yielded: tokio first runs the other tasks of this thread and of its shared queue, and polls
+/// the sockets. After a plain wake-up, the thread would always have work, and would rarely look for more.
+fn wake_last(task: &Waker) {
+    let _pending = pin!(yield_now()).poll(&mut Context::from_waker(task));
 }
 
 impl Wake for QueueEntry {
@@ -166,10 +173,7 @@ impl<F> Drop for Queued<F> {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-    use tokio::{
-        sync::Notify,
-        task::{JoinHandle, yield_now},
-    };
+    use tokio::{runtime::Handle, sync::Notify, task::JoinHandle};
 
     use super::*;
 
@@ -210,6 +214,21 @@ mod tests {
         assert_eq!(answered.load(Relaxed), QUERIES);
     }
 
+    /// Tokio also puts tasks into its shared queue if the queue of a thread overflows.
+    #[tokio::test]
+    async fn tasks_from_other_threads_run_before_most_queries() {
+        let (_tasks, answered) = wake_queries(&WakeQueue::new(TURNS)).await;
+        let runtime = Handle::current();
+        let start = move |_| {
+            let answered = answered.clone();
+            runtime.spawn(async move { answered.load(Relaxed) })
+        };
+        let other_thread = std::thread::spawn(|| Vec::from_iter((0..100).map(start)));
+        let last = other_thread.join().unwrap().pop().unwrap();
+        let ahead = last.await.unwrap();
+        assert!(ahead < QUERIES / 10, "{ahead} queries ran ahead");
+    }
+
     #[tokio::test]
     async fn cancelled_queries_pass_their_turns_on() {
         let queue = WakeQueue::new(TURNS);
@@ -229,7 +248,8 @@ mod tests {
             queue.give_way().await;
             answered.load(Relaxed)
         });
-        assert_eq!(work.await.unwrap(), QUERIES);
+        // Futures that hold turns at the same time run in any order.
+        assert!(work.await.unwrap() > QUERIES - TURNS);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

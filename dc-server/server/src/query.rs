@@ -69,7 +69,7 @@ use visibility::Visibility;
 
 /// The number of woken blocking queries that run between two rounds of all other tasks. Each takes about
 /// 0.1 ms, and a write needs about ten rounds.
-const WOKEN_TURNS: usize = 16;
+const WOKEN_TURNS: usize = 8;
 
 /// What decides which results of a transaction are visible.
 const TXN_RESOURCES: [Resource; 3] = [Resource::Key, Resource::Node, Resource::Service];

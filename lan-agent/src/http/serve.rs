@@ -107,6 +107,9 @@ const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/pla
 /// tasks.
 const CONNECTION_TURNS: usize = 32;
 
+/// How many of these turns blocking queries can take, so that short requests do not wait behind thousands of them.
+const BLOCKING_TURNS: usize = 8;
+
 struct HttpServer {
     agent: Arc<Agent>,
     endpoints: Endpoints,
@@ -119,6 +122,8 @@ struct HttpServer {
     tasks: TaskTracker,
     /// Keeps busy connections from delaying Raft, gossip and DNS.
     woken: WakeQueue,
+    /// Blocking queries pass this queue before their connections are woken.
+    woken_queries: WakeQueue,
     /// Closes the remaining connections after the grace period.
     force_close: CancellationToken,
 }
@@ -182,6 +187,7 @@ pub fn bind(
         reported_errors: Mutex::default(),
         tasks: TaskTracker::new(),
         woken,
+        woken_queries: WakeQueue::new(BLOCKING_TURNS),
         force_close: CancellationToken::new(),
         agent,
     });
@@ -361,6 +367,7 @@ async fn serve_connection(server: Arc<HttpServer>, stream: Box<dyn IoStream>, ca
         responses,
         caller: Arc::new(caller),
         activity: activity.clone(),
+        woken_queries: server.woken_queries.clone(),
     };
     let connection = server.protocol.serve_connection(TokioIo::new(stream), service);
     let mut connection = std::pin::pin!(connection);
@@ -397,6 +404,7 @@ struct ConnectionService {
     responses: Option<Arc<ResponseCache>>,
     caller: Arc<Caller>,
     activity: Arc<ConnectionActivity>,
+    woken_queries: WakeQueue,
 }
 
 impl Service<Request<Body>> for ConnectionService {
@@ -412,6 +420,9 @@ impl Service<Request<Body>> for ConnectionService {
         }
         self.caller.confirmation.confirm();
         let exchange = self.activity.begin();
+        let mut parameters = request.uri().query().unwrap_or_default().split('&');
+        let is_blocking = parameters.any(|parameter| parameter.starts_with("index="));
+
         let router = self.router.clone();
         let caller = self.caller.clone();
         let route = move |mut request: Request<Body>| {
@@ -425,7 +436,9 @@ impl Service<Request<Body>> for ConnectionService {
             Some(responses) => responses.answer(request, route),
             None => Either::Left(route(request)),
         };
-        Box::pin(answering.map(|response| Ok(response.map(|body| exchange.respond(body)))))
+        let answering =
+            Box::pin(answering.map(|response| Ok(response.map(|body| exchange.respond(body)))));
+        if is_blocking { Box::pin(self.woken_queries.run(answering)) } else { answering }
     }
 }
 
@@ -460,7 +473,10 @@ mod tests {
 
     use futures::StreamExt;
     use hyper_util::rt::TokioExecutor;
-    use tokio::{sync::Notify, task::yield_now};
+    use tokio::{
+        sync::{Notify, mpsc},
+        task::yield_now,
+    };
 
     use super::*;
 
@@ -499,5 +515,57 @@ mod tests {
         let ahead = tokio::spawn(async move { answered.load(Relaxed) }).await.unwrap();
         assert!(ahead <= TURNS, "{ahead} streams ran ahead");
         assert!(responses.all(|response| async move { response.is_ok() }).await);
+    }
+
+    #[tokio::test]
+    async fn a_short_request_waits_for_only_a_few_woken_blocking_queries() {
+        const QUERIES: usize = 1000;
+        let [change, reply] = [(); 2].map(|()| Arc::new(Notify::new()));
+        let waiting = Arc::new(AtomicUsize::new(0));
+        let (answered, mut answers) = mpsc::unbounded_channel();
+        let handler = |name, awaited: &Arc<Notify>| {
+            let awaited = awaited.clone();
+            let waiting = waiting.clone();
+            let answered = answered.clone();
+            axum::routing::get(move || async move {
+                waiting.fetch_add(1, Relaxed);
+                awaited.notified().await;
+                answered.send(name).unwrap();
+            })
+        };
+        let router = Router::new()
+            .route("/list", handler("blocking", &change))
+            .route("/key", handler("short", &reply));
+
+        let woken = WakeQueue::new(CONNECTION_TURNS);
+        let woken_queries = WakeQueue::new(BLOCKING_TURNS);
+        let mut clients = Vec::new();
+        for path in ["/list?stale&index=7"; QUERIES].into_iter().chain(["/key"]) {
+            let peer = PeerAddress::Addr(([127, 0, 0, 1], 1).into());
+            let service = ConnectionService {
+                router: Arc::new(TowerToHyperService::new(router.clone())),
+                responses: None,
+                caller: Arc::new(Caller { peer, remote: None, confirmation: Default::default() }),
+                activity: ConnectionActivity::new(),
+                woken_queries: woken_queries.clone(),
+            };
+            let (mut near, far) = tokio::io::duplex(1024);
+            let server = protocol(BUFFER_LEN_MIN, woken.clone());
+            let served = async move { server.serve_connection(TokioIo::new(far), service).await };
+            tokio::spawn(woken.run(served.boxed()));
+            near.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes()).await.unwrap();
+            clients.push(near);
+        }
+        while waiting.load(Relaxed) <= QUERIES {
+            yield_now().await;
+        }
+
+        change.notify_waiters();
+        reply.notify_waiters();
+        let mut ahead = 0;
+        while answers.recv().await == Some("blocking") {
+            ahead += 1;
+        }
+        assert!(ahead <= BLOCKING_TURNS, "{ahead} blocking queries ran ahead");
     }
 }

@@ -23,7 +23,7 @@ SELF_CONTAINED = ("local-gateway",)
 
 @dataclass(frozen=True)
 class Step:
-    """A script in tests/bench and its arguments. `BINARY` stands for the path of Causeway."""
+    """A script in tests/bench and its arguments. `BINARY` stands for Causeway's path, `RUN` for the run's number."""
 
     script: str
     arguments: Sequence[str]
@@ -91,9 +91,9 @@ OVERVIEW_LOADS = {
     "kv_put.client.c64": "writes of keys",
     "kv_get.client.default.c64": "reads of a key",
     "cross_dc.get.client.c64": "reads of a key with `?dc=`",
-    "health.10.client.c64": "HTTP lookups",
-    "dns.a.client.q64": "DNS lookups",
-    "dns.a_dc2.client.q64": "DNS lookups of a remote service",
+    "health.many.client.c64": "HTTP lookups",
+    "dns.many.client.q64": "DNS lookups",
+    "dns.many_dc2.client.q64": "DNS lookups of remote services",
 }
 
 OVERVIEW = Table(
@@ -101,8 +101,10 @@ OVERVIEW = Table(
     ("measurement", "Consul", "Causeway", "ratio"),
     [
         *((f"{label} per second", *both(f"{name}.rps")) for name, label in OVERVIEW_LOADS.items()),
+        ("writes of keys, 99th percentile, ms", *both("kv_put.client.c64.p99_ms")),
         ("idle leader, % of a core", *both("idle.leader.cpu")),
         ("idle leader, MiB", *both("idle.leader.rss")),
+        ("idle follower, % of a core", *both("idle.follower.cpu")),
         ("idle client agent, % of a core", *both("idle.client.cpu")),
         ("idle client agent, MiB", *both("idle.client.rss")),
         ("from SIGKILL of the leader to the next write, s", "", "<candidate:leader_kill.until_first_write>", ""),
@@ -318,6 +320,25 @@ MANY_AGENTS = Table(
     ],
 )
 
+JUDGE = Table(
+    "judge",
+    ("policy", "Causeway", "simplest rule", "best distribution"),
+    [
+        (label, *(f"<{rule}:{policy}>" for rule in ("candidate", "simplest", "best")))
+        for policy, label in (
+            ("Plain", "the default"),
+            ("Half", '`MinHealthy = "50%"`'),
+            ("ByCapacity", "`ByCapacity`"),
+            ("Manual", '`Return = "manual"`'),
+            ("AtLeastThree", "`MinHealthy = 3`"),
+            ("Spill", "`MinHealthy = 3` with `Spill`"),
+            ("Weights", "`Weights` of 70 and 30"),
+            ("Query", "a prepared query"),
+            ("Flapping", "any with a hold-down time, while instances flap"),
+        )
+    ],
+)
+
 COMPARISONS = (
     Comparison(
         name="overview",
@@ -325,7 +346,7 @@ COMPARISONS = (
         minutes=2,
         programs=["consul", "dnsperf", "wrk"],
         steps=[
-            scenarios("kv.py", "consul candidate", "idle kv_put kv_get cross_dc health name_service", OVERVIEW_LOADS),
+            scenarios("kv.py", "consul candidate", "idle kv_put kv_get cross_dc many_names", OVERVIEW_LOADS),
             scenarios("kv.py", "candidate", "leader_kill"),
         ],
         tables=[OVERVIEW],
@@ -426,6 +447,14 @@ COMPARISONS = (
         steps=[scenarios("failover.py", "WithPolicy", "drains")],
         tables=[DRAINS],
         settings={"HOWS": "cut"},
+    ),
+    Comparison(
+        name="judge",
+        description="the requests that each policy serves on a simulated day with many failures",
+        minutes=3,
+        programs=[],
+        steps=[Step("judge.py", ["RUN"])],
+        tables=[JUDGE],
     ),
     Comparison(
         name="local-gateway",

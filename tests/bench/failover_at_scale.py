@@ -45,6 +45,8 @@ UPSTREAMS_MAX = 20
 RATES = {"write": 50, "read": 50, "dns": 200}
 # How long an event is measured after the last query has moved. The leader may still be writing records.
 SETTLE_SECONDS = sized(4, 1)
+# After a shorter outage, lookups would return without a hold-down time, so a fast machine would measure less work.
+OUTAGE_SECONDS = sized(12, 0)
 DRAIN_SECONDS = sized(20, 2)
 BUSY_SECONDS = sized(15, 1)
 # Connections to each server of dc1 that send one lookup after the other while every core is busy.
@@ -180,7 +182,9 @@ class Measurement:
         self.queries.wait_for("dc2")
         time.sleep(SETTLE_SECONDS)
         (dc2,) = self.cluster.servers("dc2")
+        restart_at = time.monotonic() + OUTAGE_SECONDS
         self.measure_move("loss", lambda: self.cluster.kill(dc2), "dc3")
+        time.sleep(max(0, restart_at - time.monotonic()))
         self.measure_move("restart", lambda: self.cluster.start(dc2), "dc2")
         self.measure_move("drain", self.drain, "dc3")
         self.measure_move("return", lambda: self.change_drain("return/dc2?now"), "dc2")

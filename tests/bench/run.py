@@ -163,7 +163,7 @@ def run(comparison: Comparison, config: Config) -> str:
         print(f"{PAGE.name} will not be changed: {'; '.join(reasons)}", flush=True)
     RESULTS.mkdir(parents=True, exist_ok=True)
     directory = Path(tempfile.mkdtemp(prefix=time.strftime(f"{comparison.name}-%Y%m%d-%H%M%S-"), dir=RESULTS))
-    runs = [measure(comparison, config, directory / f"run-{number + 1}") for number in range(config.runs)]
+    runs = [measure(comparison, config, directory, number + 1) for number in range(config.runs)]
     blocks = render(comparison, config, runs)
     text = "\n\n".join(blocks.values())
     print(f"\n{text}\n", flush=True)
@@ -171,15 +171,17 @@ def run(comparison: Comparison, config: Config) -> str:
     return f"{publish(comparison, config, blocks)}; results in {os.path.relpath(directory)}"
 
 
-def measure(comparison: Comparison, config: Config, directory: Path) -> Measurements:
+def measure(comparison: Comparison, config: Config, results: Path, run_number: int) -> Measurements:
     # make passes a variable without a value as an empty text.
     environment = {name: value for name, value in config.environment.items() if value}
     environment |= {**comparison.defaults, **config.changed_settings(comparison), "CANDIDATE": str(config.binary)}
     environment |= {variable: str(config.example(name)) for variable, name in comparison.examples.items()}
+    placeholders = {"BINARY": str(config.binary), "RUN": str(run_number)}
+    directory = results / f"run-{run_number}"
     directory.mkdir()
     measurements = Measurements()
     for number, step in enumerate(comparison.steps, 1):
-        arguments = [str(config.binary) if argument == "BINARY" else argument for argument in step.arguments]
+        arguments = [placeholders.get(argument, argument) for argument in step.arguments]
         command = [sys.executable, "-u", str(SCRIPTS / step.script), *arguments]
         if step.takes_flags:
             command += config.flags

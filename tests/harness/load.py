@@ -49,11 +49,11 @@ def wrk(addr: Address, path: str, conns: int, seconds: int, method: str = "GET",
     return Load(summary["requests"], summary["us"] / 1e6, errors, summary["p50"] / 1e3, summary["p99"] / 1e3)
 
 
-def dnsperf(addr: Address, name: str, kind: str, seconds: int) -> Load:
-    """Sends DNS queries over UDP from 8 sockets, with 64 queries in flight."""
+def dnsperf(addr: Address, name: str, kind: str, seconds: int, keys: int = 1) -> Load:
+    """Sends DNS queries over UDP from 8 sockets, with 64 in flight. `{n}` in `name` cycles through `keys` numbers."""
     with tempfile.TemporaryDirectory() as directory:
         queries, log = Path(directory, "queries"), Path(directory, "log")
-        queries.write_text(f"{name} {kind}\n")
+        queries.write_text("".join(f"{name.format(n=number)} {kind}\n" for number in range(keys)))
         options: Command = ["-v", "-s", addr[0], "-p", str(addr[1]), "-d", queries, "-l", str(seconds), "-c8", "-q64"]
         with log.open("wb") as out:
             subprocess.run([PROGRAMS / "dnsperf", *options], stdout=out, stderr=out, check=True, timeout=seconds + 60)

@@ -28,6 +28,7 @@ SCENARIOS: dict[str, Callable[[Federation], None]] = {
         scenarios.register,
         scenarios.health,
         scenarios.name_service,
+        scenarios.many_names,
         failures.leader_kill,
         failures.dc_loss,
         failures.dc_freeze,

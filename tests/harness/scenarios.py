@@ -11,6 +11,9 @@ from .load import dnsperf, lookups, percentile, pump, wrk
 from .machine import MIB, Window, memory
 from .settings import sized
 
+# More than the requests in flight, so that no two concurrent lookups have the same name.
+NAMES = sized(200, 2)
+
 
 def idle(f: Federation) -> None:
     """Measures the CPU time and the memory of agents without requests."""
@@ -161,3 +164,16 @@ def name_service(f: Federation) -> None:
         f.results.observe(f"dns.{label}", f"{name} {kind}: {code}, {answers} answers of 10 instances")
         f.load(f"dns.{label}.client.q1", lookups, addr, name, kind)
         f.load(f"dns.{label}.client.q64", dnsperf, addr, name, kind)
+
+
+def many_names(f: Federation) -> None:
+    """Looks up many services in turn at the client agent, which therefore cannot coalesce the lookups."""
+    client = f.cluster.client("dc1")
+    for dc in ("dc1", "dc2"):
+        for number in range(NAMES):
+            f.need_instances(dc, f"name{number}", 10)
+    until(lambda: dns(client.dns, f"name{NAMES - 1}.service.dc2.consul")[1], 60, what="the last service of dc2")
+
+    f.load("health.many.client.c64", wrk, client.http, "/v1/health/service/name{n}?passing", 64, keys=NAMES)
+    for label, name in (("many", "name{n}.service.consul"), ("many_dc2", "name{n}.service.dc2.consul")):
+        f.load(f"dns.{label}.client.q64", dnsperf, client.dns, name, "A", keys=NAMES)

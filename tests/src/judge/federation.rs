@@ -369,6 +369,10 @@ impl Lookup {
         };
 
         let (status, body) = callers.send(path, self.parameter()).await;
+        // After a rebuild, an error takes the place of an empty answer. The callers get no instance either way.
+        if status == 500 && body.contains("may not have registered again") {
+            return Vec::new();
+        }
         // `from_str` would be compiled in this crate, without optimisation.
         let answer: Value = body.parse().unwrap_or_else(|_| panic!("{status}: {body}"));
         let answered = |row: &Value| {

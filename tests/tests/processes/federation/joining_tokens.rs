@@ -20,6 +20,17 @@ async fn the_status_names_the_tokens_of_a_joining_datacenter_until_they_are_acce
         agent.configure(json!({ "acl": acl }));
     }
 
+    // Until the primary has created the configured token, the token of dc2 with the same secret is foreign, too.
+    let primary = &mut cluster.agents[0];
+    primary.configure(json!({ "primary_datacenter": "dc1" }));
+    primary.start().await;
+    until(timeouts::CHANGE, "dc1 has the configured token", async || {
+        let response = primary.client().get("/v1/acl/token/self").await;
+        response.and_then(|it| it.ok()).map_err(|error| format!("{error:#}"))
+    })
+    .await;
+    primary.kill();
+
     let alone = &mut cluster.agents[1];
     alone.configure(json!({ "primary_datacenter": "dc2" }));
     alone.start().await;

@@ -153,7 +153,7 @@ impl Day {
         self.drained = Some(dc);
         self.federation.run(SETTLING_TIME);
 
-        let status = self.drain_status(dc);
+        let status = self.drain_status(dc, (dc + 2) % DATACENTERS);
         let remaining = status["Remaining"].as_array().map_or(&[][..], Vec::as_slice);
         let is_truncated = status["RemainingCount"] != remaining.len();
         for (service, routing) in self.observe().iter().enumerate() {
@@ -173,8 +173,12 @@ impl Day {
     pub(super) fn check_drained_is_avoided(&mut self, routings: &[Routing]) {
         let Some(drained) = self.drained else { return };
         let network = self.federation.network;
-        let status = self.drain_status(drained);
-        let suspended = status["Suspended"].as_array().map_or(&[][..], Vec::as_slice);
+        // The coordinator suspends the drain before the other datacenters learn of that.
+        let mut suspended = Vec::new();
+        for by in (0..DATACENTERS).filter(|dc| *dc != drained && network.has_callers(*dc)) {
+            let status = self.drain_status(drained, by);
+            suspended.extend(status["Suspended"].as_array().into_iter().flatten().cloned());
+        }
 
         for (service, routing) in routings.iter().enumerate() {
             let truth = &self.services[service];
@@ -199,8 +203,8 @@ impl Day {
         }
     }
 
-    fn drain_status(&mut self, dc: usize) -> Value {
-        let all = self.federation.ask((dc + 2) % DATACENTERS, Operation::DrainStatus);
+    fn drain_status(&mut self, dc: usize, by: usize) -> Value {
+        let all = self.federation.ask(by, Operation::DrainStatus);
         let mut all = all.as_array().unwrap().iter();
         all.find(|status| status["Datacenter"] == datacenter_name(dc).as_str()).unwrap().clone()
     }

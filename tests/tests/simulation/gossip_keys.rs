@@ -15,6 +15,7 @@ use api::rpc::{
     keyring::{KeyringRequest, PoolKeys},
 };
 use bytes::Bytes;
+use lan_agent::pool::gossip_keys::announced_index;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use state::rebuild::GossipKeyState;
 use tests::{
@@ -116,6 +117,24 @@ impl Rotation {
         });
         self.run_until(&what, |_| answer.get().is_some());
         answer.get().unwrap().clone()
+    }
+}
+
+#[test]
+fn agents_have_dropped_a_key_when_its_removal_returns() {
+    let key = |key: &str| Confidential(key.into());
+    let offline = SERVERS + AGENTS - 1;
+    let mut rotation = Rotation::start(1, offline);
+    rotation.request(0, KeyringRequest::Install(key(NEW_KEY)));
+    rotation.request(0, KeyringRequest::Use(key(NEW_KEY)));
+    rotation.request(0, KeyringRequest::Remove(key(OLD_KEY)));
+
+    let cluster = &rotation.cluster;
+    let removal = cluster.state(0).unwrap().gossip_keys().index();
+    for node in 0..offline {
+        let members = cluster.pool(node).unwrap().members();
+        let me = members.iter().find(|it| it.profile.addr.ip() == cluster.host(node)).unwrap();
+        assert_eq!(announced_index(&me.profile), removal, "node {node}");
     }
 }
 

@@ -32,6 +32,10 @@ use crate::context::{Context, json, retry::RetryReason};
 /// How long a change waits for agents. They load changed keys within seconds.
 const AGENTS_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// How long the answer to a removal waits for the agents. Until they have loaded it, they accept the key, and would miss the
+/// removal if the servers were lost.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(6);
+
 /// How often a server checks whether it must introduce the key in its configuration.
 const CONFIGURED_KEY_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -143,6 +147,11 @@ impl Keyring {
             let applied = self.context.raft.write(LogCommand::new(None, &op)).await?;
             if applied == ApplyResult::Done(true) {
                 info!(change = name(request), "gossip keys of the datacenter changed");
+                if matches!(request, KeyringRequest::Remove(_)) {
+                    let deadline = deadline.min(Instant::now() + REMOVAL_TIMEOUT);
+                    // The removal is stored, so late agents are no error: they still load it.
+                    let _late = self.wait_for_agents(self.gossip_keys().index(), deadline).await;
+                }
                 return Ok(());
             }
         }

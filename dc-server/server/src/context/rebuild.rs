@@ -135,7 +135,7 @@ impl Context {
         Ok(())
     }
 
-    /// Keeps a rebuilt datacenter from saying that another one does not exist, only because it has not met that one yet.
+    /// Returns "unreachable" instead of "does not exist" for a datacenter that this rebuilt one may not have reached yet.
     pub(crate) fn doubt_unknown_datacenter(
         &self,
         request: &RpcRequest,

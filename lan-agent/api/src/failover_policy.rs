@@ -151,6 +151,8 @@ pub struct InstanceCount {
     pub total_weight: u64,
     /// The highest weight of a healthy instance.
     pub weight_max: u16,
+    /// The highest weight of an available instance.
+    pub available_weight_max: u16,
     /// The create index of the instance that was registered last.
     pub newest: u64,
     /// The unconfirmed instances without a critical check, whether the other numbers include them or not.

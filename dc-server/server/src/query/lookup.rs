@@ -221,6 +221,7 @@ pub fn count_since(
             count.available += 1;
             let weight = if passes { weights.passing } else { weights.warning };
             count.available_weight += u64::from(weight);
+            count.available_weight_max = count.available_weight_max.max(weight);
         } else if is_on_live_node(&found) && behind != CheckStatus::Critical {
             count.failing += 1;
         }

@@ -167,11 +167,9 @@ impl TargetStatus {
     pub fn with_warnings(mut self) -> Self {
         let count = &mut self.count;
         if count.available > count.healthy && count.available_weight > count.healthy_weight {
-            let warning_weight = count.available_weight - count.healthy_weight;
-            let mean = warning_weight.div_ceil((count.available - count.healthy) as u64);
-            count.weight_max = count.weight_max.max(u16::try_from(mean).unwrap_or(u16::MAX));
             count.healthy = count.available;
-            count.healthy_weight += warning_weight;
+            count.healthy_weight = count.available_weight;
+            count.weight_max = count.available_weight_max;
         }
         self
     }

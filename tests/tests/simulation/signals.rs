@@ -264,7 +264,8 @@ fn a_failed_path_and_errors_at_the_receivers_pause_a_drain_and_fail_a_practice()
         federation.run(8);
         assert_contains(&federation.drain_status()["Paused"], reason);
         (federation.blocked, federation.errors) = (vec![false; 2], [0; DATACENTERS]);
-        federation.run(6);
+        // The next routine probe takes up to three rounds. Then each of the two agents needs one to probe and one to report.
+        federation.run(8);
         assert!(!federation.drain_status().to_string().contains(reason), "the drain continues");
 
         federation.change_drain(DrainChange::Return { over: Some(Duration::ZERO) });

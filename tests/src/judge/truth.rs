@@ -73,6 +73,8 @@ pub(super) struct Truth {
     added: [usize; DATACENTERS],
     /// The instances of each datacenter that were deregistered after they had failed.
     deregistered: [usize; DATACENTERS],
+    /// The rebuilt datacenters that have neither a backup of the service, nor seen one of its instances pass.
+    has_no_history: [bool; DATACENTERS],
     /// Whether a manual return may be waiting.
     pub(super) awaits_operator: bool,
     /// Whether nobody could tell that the service was scaled in, instead of having lost instances.
@@ -118,6 +120,7 @@ impl Truth {
             failed: [None; DATACENTERS],
             added: [0; DATACENTERS],
             deregistered: [0; DATACENTERS],
+            has_no_history: [false; DATACENTERS],
             awaits_operator: false,
             may_look_damaged: false,
             looks_scaled_in: [false; DATACENTERS],
@@ -179,6 +182,7 @@ impl Truth {
         }
         for dc in 0..DATACENTERS {
             let healthy = self.having(dc, Condition::Healthy).len();
+            self.has_no_history[dc] &= healthy == 0;
             self.failed[dc] =
                 self.has_evident_failure(dc, now).then(|| self.failed[dc].unwrap_or(now));
             self.is_abandoned[dc] &= healthy == 0;
@@ -219,13 +223,19 @@ impl Truth {
         self.failed[dc] = None;
     }
 
+    /// Instances that were first deployed after the backup, and have failed since, look like a first deployment again.
+    pub(super) fn forget_deployments(&mut self, dc: usize) {
+        self.has_no_history[dc] = self.story.sizes[dc] == 0;
+    }
+
     fn has_evident_failure(&self, dc: usize, now: Duration) -> bool {
         let is_failing =
             |it: &Instance| matches!(it.condition, Condition::Failed | Condition::Warning);
         let failing = self.numbers(|it| it.dc == dc && is_failing(it)).len();
         let passing = self.numbers(|it| it.dc == dc && it.condition == Condition::Healthy).len();
         let deregistered = if now < FORGETTING_BEGINS { self.deregistered[dc] } else { 0 };
-        failing + deregistered > self.added[dc] || (failing > 0 && passing == 0)
+        failing + deregistered > self.added[dc]
+            || (failing > 0 && passing == 0 && !self.has_no_history[dc])
     }
 
     pub(super) fn standard(&self) -> Standard {

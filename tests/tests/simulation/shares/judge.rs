@@ -5,7 +5,7 @@ use tests::judge::{
     DATACENTERS, day,
     incident::Incident,
     shrink,
-    story::Story,
+    story::{Action, Caller, Policy, Step, Story},
     verdict::{Property, Statistics, Verdict},
 };
 
@@ -76,6 +76,43 @@ fn callers_get_no_false_yes_from_hidden_faults() {
         let verdict = day::run(seed, &[], &incidents);
         assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
         assert!(!verdict.never_checked().contains(&Property::Signals));
+    }
+}
+
+#[test]
+fn a_rebuilt_datacenter_expects_the_instances_of_its_backup() {
+    let story = |actions: [Action; 2]| {
+        let [first, second] = actions.map(|action| Some(Step { action, dc: 1, part: 0.9 }));
+        Story::plain([10, 10, 10], vec![first, second, None, None])
+    };
+    let stories = [
+        story([Action::Warn, Action::FailAll]),
+        story([Action::RollingDeployment, Action::FailAll]),
+        story([Action::RollingDeployment, Action::StopCleanly]),
+        story([Action::RollingDeployment, Action::ScaleIn]),
+    ];
+    let incidents = [None, Some(Incident::Rebuild(1)), None, Some(Incident::Restart(1))];
+    for seed in seeds::of(0..1) {
+        let verdict = day::run(seed, &stories, &incidents);
+        assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
+    }
+}
+
+#[test]
+fn answers_carry_the_shares_of_warning_instances_with_different_weights() {
+    let steps = |part| {
+        let all = [(Action::WarnAll, 1), (Action::Fail, 0), (Action::WarnAll, 0)];
+        all.map(|(action, dc)| Some(Step { action, dc, part })).to_vec()
+    };
+    let story = |part| Story {
+        policy: Policy::ByCapacity,
+        caller: Caller::Dns,
+        capacities: [1, 2, 3],
+        ..Story::plain([10, 10, 0], steps(part))
+    };
+    for seed in seeds::of(0..1) {
+        let verdict = day::run(seed, &[0.35, 0.45, 0.55, 0.65].map(story), &[None; 3]);
+        assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
     }
 }
 

@@ -315,7 +315,7 @@ impl<'a> Targets<'a> {
         let stored = stored.filter(|stored| stored.cause != CeilingCause::Deployment);
         let weight = stored.map_or(0, |stored| stored.normal.saturating_sub(known));
         let mean = count.total_weight.checked_div(count.total as u64).unwrap_or(1).max(1);
-        size.lost = Amount { instances: weight.div_ceil(mean), weight };
+        size.lost = size.lost.plus(Amount { instances: weight.div_ceil(mean), weight });
         Ok(size)
     }
 

@@ -8,6 +8,7 @@
 //! | has failed, and was deregistered | the same, for at most [`LOST_TIME`] |
 //! | was deregistered while passing | only under proportional policies, for `scale_in_delay`. The last one counts as failed |
 //! | has a lower weight than before | no |
+//! | has only been seen unconfirmed, as after a rebuild | like one that was deregistered while passing, and is expected back |
 //!
 //! The new instance may also come first, as in a blue-green deployment.
 //!
@@ -61,7 +62,9 @@ struct Deadlines(VecDeque<(u64, Duration)>);
 pub(crate) fn first(count: InstanceCount, failed: u64) -> TargetSize {
     let (healthy, unhealthy) = amounts(count);
     let failed = failed.min(unhealthy.instances);
-    TargetSize { healthy, unhealthy, newest: count.newest, failed, ..TargetSize::default() }
+    let size =
+        TargetSize { healthy, unhealthy, newest: count.newest, failed, ..TargetSize::default() };
+    expect_unconfirmed(size, count)
 }
 
 /// Returns the updated size of a target. `count` has all current instances, and `new` only the instances that were
@@ -121,7 +124,17 @@ pub(crate) fn follow(before: TargetSize, count: InstanceCount, new: InstanceCoun
     }
     size.awaits_stopped &= size.stopped > 0;
     debug_assert!(size.failed <= size.unhealthy.instances, "only unhealthy instances have failed");
-    size
+    expect_unconfirmed(size, count)
+}
+
+/// A rebuilt datacenter knows its instances only from the backup. They have run before, so their start is no first deployment.
+/// Only one counts as failed, because the service may have been scaled in since the backup.
+fn expect_unconfirmed(size: TargetSize, count: InstanceCount) -> TargetSize {
+    if count.unconfirmed == 0 || !size.healthy.is_empty() || has_failed(size) {
+        return size;
+    }
+    let stopped = size.stopped.max(count.unconfirmed as u64 - 1);
+    TargetSize { lost: size.unhealthy.part(1), stopped, awaits_stopped: stopped > 0, ..size }
 }
 
 /// Returns the normal size as a number of instances and the sum of their weights.

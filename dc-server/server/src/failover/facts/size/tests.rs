@@ -108,6 +108,18 @@ fn the_last_instance_has_failed_however_it_leaves() {
 }
 
 #[test]
+fn the_unconfirmed_instances_of_a_backup_are_expected_back() {
+    let failed = InstanceCount { total: 10, total_weight: 10, ..InstanceCount::default() };
+    let restored = first(InstanceCount { unconfirmed: 10, ..failed }, 0);
+    let none = InstanceCount::default();
+    assert!(has_failed(follow(restored, failed, none)), "this is no first deployment");
+
+    let one = InstanceCount { healthy: 1, healthy_weight: 1, unconfirmed: 9, ..failed };
+    let size = follow(restored, one, none);
+    assert_eq!((has_failed(size), earlier(size, one)), (false, 10));
+}
+
+#[test]
 fn stopped_instances_are_expected_back_for_ten_minutes_after_a_drain() {
     let mut service = Service::new(FailoverMode::InOrder);
     service.remove(0..10).after(0);

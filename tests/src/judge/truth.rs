@@ -269,12 +269,14 @@ impl Truth {
             && self.instances.values().all(|it| it.is_wanted || it.condition == Condition::Healthy)
     }
 
-    /// Returns whether a datacenter has had more instances than are registered now.
+    /// Returns whether a datacenter has had more instances than are registered now, or looks as if it had.
     pub(super) fn has_lost_instances(&self) -> bool {
         let registered = |dc| {
             self.numbers(|it| it.dc == dc && it.is_wanted && it.condition != Condition::Replaced)
         };
-        self.has_scaled_in || (0..DATACENTERS).any(|dc| registered(dc).len() < self.sizes[dc])
+        self.has_scaled_in
+            || self.looks_scaled_in.contains(&true)
+            || (0..DATACENTERS).any(|dc| registered(dc).len() < self.sizes[dc])
     }
 
     /// Replaces all failed instances, and gives each datacenter that has had the service at least three.

@@ -174,8 +174,7 @@ impl Day {
     ) {
         self.verdict.checked.insert(property);
         if !holds {
-            let truth = &self.services[service];
-            let lines = [vec![truth.story.to_string()], truth.log.clone(), vec![text()]].concat();
+            let lines = self.services[service].describe(text());
             self.verdict.violations.push(Violation { property, service, lines });
         }
     }

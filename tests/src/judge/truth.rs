@@ -238,6 +238,11 @@ impl Truth {
             || (failing > 0 && passing == 0 && !self.has_no_history[dc])
     }
 
+    /// Returns the service, what has happened to it, and then `result`.
+    pub(super) fn describe(&self, result: String) -> Vec<String> {
+        [vec![self.story.to_string()], self.log.clone(), vec![result]].concat()
+    }
+
     pub(super) fn standard(&self) -> Standard {
         let has_number = matches!(self.story.policy, Policy::AtLeastThree | Policy::Spill);
         let is_below =

@@ -79,6 +79,8 @@ pub(super) enum Standard {
 #[derive(Debug, Default)]
 pub struct Statistics {
     totals: BTreeMap<(Policy, Standard), Totals>,
+    /// The number of harmed moments of each story.
+    harms: BTreeMap<(Policy, String), usize>,
     /// The moments of periods in which instances flap, under the policies with a hold-down time and without orders.
     pub flapping: Totals,
 }
@@ -140,10 +142,15 @@ impl Statistics {
         self.totals.entry((policy, standard)).or_default().add(more);
     }
 
+    pub(super) fn add_harm(&mut self, policy: Policy, story: String) {
+        *self.harms.entry((policy, story)).or_default() += 1;
+    }
+
     pub fn merge(&mut self, other: &Self) {
         for ((policy, standard), totals) in &other.totals {
             self.add(*policy, *standard, *totals);
         }
+        self.harms.extend(other.harms.clone());
         self.flapping.add(other.flapping);
     }
 
@@ -155,9 +162,12 @@ impl Statistics {
             let unordered = self.sum(policy, Standard::UnknownDemand);
             let unserved = unordered.served_by_simplest - unordered.served;
             let below_best = known.served_by_best - known.served;
+            let harms = self.harms.iter().filter(|((of, _), _)| *of == policy);
+            let longest = harms.max_by_key(|(_, moments)| **moments).map(|((_, story), _)| story);
+            let harm = format!("does harm too often, as here: {}", longest.map_or("", |it| it));
             let limits = [
                 (known.moments > 0.0 && unordered.moments > known.moments, "was not judged"),
-                (known.harmed <= HARMED_MAX * known.moments, "does harm too often"),
+                (known.harmed <= HARMED_MAX * known.moments, &harm),
                 (
                     unserved <= UNSERVED_MAX * unordered.moments,
                     "serves less than the simplest rule",

@@ -15,6 +15,9 @@ use crate::judge::{
 /// An overloaded instance is harmed if it is this much busier than it had to be.
 const HARM_FACTOR: f64 = 1.2;
 
+/// A higher load is an overload. Answers have rounded weights, so a load that is meant to be 1 can be slightly higher.
+const LOAD_MAX: f64 = 1.01;
+
 /// Instances that stay away for longer may as well have been scaled in.
 const RESTART_TIME: Duration = Duration::from_secs(9 * 60);
 
@@ -105,7 +108,7 @@ impl Day {
         let truth = &self.services[service];
         let outcome = truth.outcome(routing, network);
         let simplest = truth.outcome(&truth.simplest(network, self.drained), network);
-        let is_harmed = outcome.busiest() > (HARM_FACTOR * simplest.busiest()).max(1.0);
+        let is_harmed = outcome.busiest() > (HARM_FACTOR * simplest.busiest()).max(LOAD_MAX);
         let totals = Totals {
             moments: 1.0,
             harmed: f64::from(is_harmed),
@@ -117,6 +120,10 @@ impl Day {
         let policy = truth.story.policy;
         let standard = truth.standard();
         self.verdict.statistics.add(policy, standard, totals);
+        if is_harmed && standard == Standard::KnownDemand {
+            let story = truth.describe(format!("the loads are {:.2?}", outcome.loads));
+            self.verdict.statistics.add_harm(policy, story.join("; "));
+        }
         if truth.action == Some(Action::Flap)
             && standard != Standard::Ordered
             && policy != Policy::Query

@@ -12,6 +12,8 @@ use api::rpc::{
 };
 use rand::RngExt;
 use serde_json::Value;
+use tests::rpc_store::rpc_request;
+use uuid::Uuid;
 
 use super::failover::{FailoverSimulation, datacenter_name};
 
@@ -110,5 +112,34 @@ fn every_drain_ends_and_no_lookup_is_empty() {
             assert!(!lookup.instances.is_empty(), "{lookup:?}");
         }
         simulation.check_healthy();
+    }
+}
+
+#[test]
+fn a_status_that_waits_for_a_silent_datacenter_shows_the_end_of_the_drain() {
+    for seed in seeds::of(0..1) {
+        let mut simulation = FailoverSimulation::new(seed, 20);
+        simulation.check_healthy();
+        simulation.ask(0, start(1, false));
+        simulation.cluster.run(Duration::from_secs(30));
+        let silent = simulation.cluster.host(1);
+        let reader = simulation.cluster.host(0);
+        simulation.cluster.network.links().cut(&[silent], &[reader]);
+
+        let client = simulation.cluster.client(0).unwrap();
+        let change = DrainChange::Return { over: Some(Duration::ZERO) };
+        let end = Operation::Drain(DrainRequest { dc: datacenter_name(1), change });
+        let both = async move {
+            let read = rpc_request(Uuid::from_u128(1), RECONNECT_MAX, Operation::DrainStatus);
+            let end = rpc_request(Uuid::from_u128(2), RECONNECT_MAX, end);
+            let end_later = async {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                client.call(end).await.unwrap()
+            };
+            tokio::join!(client.call(read), end_later).0.unwrap()
+        };
+        let answer = simulation.cluster.complete(0, both).unwrap();
+        let drains: Value = serde_json::from_slice(&answer.body).unwrap();
+        assert_eq!(drains[0]["State"], "returned", "{drains}");
     }
 }

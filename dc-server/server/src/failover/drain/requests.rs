@@ -3,7 +3,7 @@
 //! An *objection* is a finding of the readiness check that forbids a drain unless the operator
 //! overrides it. A practice is a drain that rehearses the loss of a datacenter.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, convert::identity, sync::Arc};
 
 use answers::{drain::DrainAnswer, forecast::FailoverReport, readiness::Readiness};
 use api::{
@@ -124,7 +124,7 @@ impl DrainRequests {
             drain::wait_until_spread(federation, &next).await;
         }
 
-        let status = self.statuses(request, vec![next], &access).await.pop();
+        let status = self.statuses(request, vec![next], identity, &access).await.pop();
         self.context.federation_answer(1, &DrainAnswer { drain: status, objections })
     }
 

@@ -45,14 +45,24 @@ impl DrainRequests {
         let access = self.context.request_access(request, authorizer);
         let removed = self.failover.removed_datacenters();
         let drains = state.drains().all().filter(|drain| !removed.contains(&drain.datacenter));
-        let statuses = self.statuses(request, drains.cloned().collect(), &access).await;
+        let latest = |drain| self.latest(drain);
+        let statuses = self.statuses(request, drains.cloned().collect(), latest, &access).await;
         self.context.federation_answer(state.drains().index().max(1), &statuses)
     }
 
+    /// Returns the present version of a drain, unless that version is drained: the forecast for an earlier one cannot confirm it.
+    fn latest(&self, drain: DatacenterDrain) -> DatacenterDrain {
+        let state = self.context.raft.view().load();
+        let stored = state.drains().get(&drain.datacenter);
+        stored.filter(|stored| stored.state != DrainState::Drained).cloned().unwrap_or(drain)
+    }
+
+    /// Asks all datacenters about the drains. That takes seconds with many services, so `update` may replace each drain afterwards.
     pub(crate) async fn statuses(
         &self,
         request: &RpcRequest,
         drains: Vec<DatacenterDrain>,
+        update: impl Fn(DatacenterDrain) -> DatacenterDrain,
         access: &RequestAccess,
     ) -> Vec<DrainStatus> {
         let now_ms = self.context.unix_time_ms();
@@ -104,7 +114,7 @@ impl DrainRequests {
             status
         };
 
-        drains.into_iter().zip(reports).map(status).collect()
+        drains.into_iter().map(update).zip(reports).map(status).collect()
     }
 }
 

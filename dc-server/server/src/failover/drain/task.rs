@@ -22,7 +22,7 @@ use wan_federation::{DatacenterHealth, Federation};
 
 use super::{
     objections::{ObjectionWatch, RuleCheck},
-    progress::{DrainFacts, next},
+    progress::{DrainFacts, next, waits_for_instances},
     receivers::ReceiverWatch,
     remaining::{health_obstacle, instances_obstacle, is_drained, remaining},
     requests::DrainRequests,
@@ -324,14 +324,15 @@ impl DrainMemory {
     }
 
     /// Updates the memory from a new forecast. Returns the text and details of a timeline event if the
-    /// datacenter has become drained, or turns out to still answer lookups after the last step.
+    /// datacenter has become drained, turns out to still answer lookups after the last step, or holds up its return.
     fn update(
         &mut self,
         drain: &DatacenterDrain,
         report: &FailoverReport,
     ) -> Option<(String, String)> {
         self.receivers.add_receivers(drain, report);
-        self.has_instances = instances_obstacle(drain, report).is_none();
+        let obstacle = instances_obstacle(drain, report);
+        let had_instances = std::mem::replace(&mut self.has_instances, obstacle.is_none());
 
         let remaining = remaining(drain, report);
         let open = || remaining.iter().filter(|lookup| !lookup.accepted);
@@ -341,7 +342,9 @@ impl DrainMemory {
             self.is_reported_drained = None;
             self.last_step_seen = None;
             self.callers = None;
-            return None;
+            let is_returning = drain.state == DrainState::Returning && waits_for_instances(drain);
+            let obstacle = obstacle.filter(|_| is_returning && had_instances)?;
+            return Some(("the return waits".to_owned(), format!(": {obstacle}")));
         }
 
         let is_spreading =
@@ -374,6 +377,15 @@ fn coordinator(view: &FederationView) -> Option<&Datacenter> {
 mod tests {
     use super::*;
     use crate::failover::fixture::dc;
+
+    #[test]
+    fn a_return_that_begins_to_wait_says_why_once() {
+        let drain = DatacenterDrain { state: DrainState::Returning, ..DatacenterDrain::new(dc(2)) };
+        let report = FailoverReport { silent: vec![dc(2)], ..FailoverReport::default() };
+        let mut memory = DrainMemory { has_instances: true, ..Default::default() };
+        let event = ("the return waits".to_owned(), ": dc2 does not answer".to_owned());
+        assert_eq!([(); 2].map(|()| memory.update(&drain, &report)), [Some(event), None]);
+    }
 
     #[test]
     fn only_the_change_of_an_operator_resets_the_watches() {

@@ -281,7 +281,7 @@ fn size_rows(report: &FailoverReport) -> Vec<Vec<String>> {
             ])
         }));
     }
-    [row(["Instances of", "In", "Healthy", "Normal size"])].into_iter().chain(rows).collect()
+    [row(["Instances of", "In", "Healthy size", "Normal size"])].into_iter().chain(rows).collect()
 }
 
 fn service_rows(service: &ServiceReport) -> Vec<Vec<String>> {

@@ -345,13 +345,17 @@ fn headline(drain: &DrainStatus) -> String {
         (Known(Draining), 0) if *share == 100 => {
             ("draining", "all steps are taken, but not confirmed")
         }
+        // The first step may already be taken when the answer to a start arrives.
+        (Known(Planned), _) if !drain.is_paused() => ("planned", "the drain starts at 0 %"),
         // Remote callers move before local ones, so the progress is not a share of all lookups.
         (state @ Known(Draining | Returning), _) => {
             return format!("{dc}: {state}{kind}, the drain is at {share} %");
         }
         (state, _) => {
+            let lookups =
+                if drain.services.is_empty() { "its lookups" } else { "the drain's lookups" };
             return format!(
-                "{dc}: {state}{kind}, {share} % of its lookups are answered by other datacenters"
+                "{dc}: {state}{kind}, {share} % of {lookups} are answered by other datacenters"
             );
         }
     };

@@ -31,7 +31,7 @@ pub(super) fn advise(situation: &Situation<'_>, drain: &DrainStatus) -> Advice {
         title: title(drain),
         evidence: evidence(drain),
         affected: html! {
-            "Callers of " (services) " in " (dc) "."
+            "Callers that use " (services) " in " (dc) ", wherever they run."
             @if drain.share < 100 && drain.state != DrainState::Returning {
                 " The first half of a drain moves remote callers, and the second half the callers inside " (dc) "."
             }
@@ -84,21 +84,25 @@ fn traffic(situation: &Situation<'_>, drain: &DrainStatus) -> Markup {
 fn title(drain: &DrainStatus) -> String {
     let DrainStatus { datacenter: dc, share, .. } = drain;
     let noun = if drain.practice.is_some() { "practice drain" } else { "drain" };
+    let drained = match &*drain.services {
+        [] => dc.to_string(),
+        names => format!("{} in {dc}", name_or_count(names.iter().map(String::as_str), "service")),
+    };
     match drain.state {
-        _ if drain.is_paused() => format!("The {noun} of {dc} is paused at {share} %"),
+        _ if drain.is_paused() => format!("The {noun} of {drained} is paused at {share} %"),
         _ if drain.return_waits_for.is_some() => format!("Lookups cannot move back to {dc} yet"),
         OpenEnum::Unknown(ref state) => {
-            format!("The {noun} of {dc} is in the unknown state {state}")
+            format!("The {noun} of {drained} is in the unknown state {state}")
         }
         OpenEnum::Known(DrainState::Returning) => format!("Lookups are moving back to {dc}"),
         OpenEnum::Known(DrainState::Drained)
             if caller_verdict(drain) == Some(CallerVerdict::Seen) =>
         {
-            format!("The {noun} of {dc} has moved the lookups, but callers remain")
+            format!("The {noun} of {drained} has moved the lookups, but callers remain")
         }
-        OpenEnum::Known(DrainState::Drained) => format!("The {noun} of {dc} is complete"),
-        _ if *share == 100 => format!("The {noun} of {dc} is not complete yet"),
-        _ => format!("The {noun} of {dc} is at {share} %"),
+        OpenEnum::Known(DrainState::Drained) => format!("The {noun} of {drained} is complete"),
+        _ if *share == 100 => format!("The {noun} of {drained} is not complete yet"),
+        _ => format!("The {noun} of {drained} is at {share} %"),
     }
 }
 

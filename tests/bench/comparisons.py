@@ -11,6 +11,7 @@ DEFAULT = ("kv",)
 PUBLISHED = (
     "federation-losses",
     "failover-times",
+    "judge",
     "failover-at-scale",
     "memory-at-scale",
     "wan",
@@ -18,7 +19,7 @@ PUBLISHED = (
     "local-gateway",
 )
 # Published tables that are only compared within themselves, and may therefore come from another build than the others.
-SELF_CONTAINED = ("local-gateway",)
+SELF_CONTAINED = ("judge", "local-gateway")
 
 
 @dataclass(frozen=True)
@@ -85,6 +86,12 @@ def spread(metric: str) -> str:
 def unreachable(label: str, kind: str) -> list[Row]:
     counts = [f"<{it}:cut_off.{kind}.answered>, <{it}:cut_off.{kind}.failed>" for it in ("consul", "candidate")]
     return [(f"{label}: succeeded, failed", *counts), (f"{label}: slowest, s", *both(f"cut_off.{kind}.longest")[:2])]
+
+
+def event_at_scale(event: str, label: str) -> Row:
+    last = "" if event == "busy" else f"<candidate:#.{event}.last>"
+    others = (f"<candidate:#.{event}.{name}>" for name in ("elections", "failed", "write.p99", "dns.p99"))
+    return label, "<#>", last, *others
 
 
 OVERVIEW_LOADS = {
@@ -226,20 +233,13 @@ AT_SCALE = Table(
     "failover-at-scale",
     ("event", "services", "last query has moved, s", "elections", "failed requests", "writes, ms", "DNS, ms"),
     [
-        (
-            label,
-            "<#>",
-            "" if event == "busy" else f"<candidate:#.{event}.last>",
-            *(f"<candidate:#.{event}.{name}>" for name in ("elections", "failed", "write.p99", "dns.p99")),
-        )
-        for event, label in (
-            ("loss", "dc2 is killed"),
-            ("restart", "dc2 restarts"),
-            ("drain", "drain of dc2 over 20 s"),
-            ("return", "return at once"),
-            ("reload", "dc2 restores a snapshot"),
-            ("busy", "every core is busy for 15 s"),
-        )
+        event_at_scale("loss", "dc2 is killed"),
+        ("the same, counted from the detection", "<#>", "<candidate:#.loss.since_detection>", "", "", "", ""),
+        event_at_scale("restart", "dc2 restarts"),
+        event_at_scale("drain", "drain of dc2 over 20 s"),
+        event_at_scale("return", "return at once"),
+        event_at_scale("reload", "dc2 restores a snapshot"),
+        event_at_scale("busy", "every core is busy for 15 s"),
     ],
 )
 
@@ -334,7 +334,7 @@ JUDGE = Table(
             ("Spill", "`MinHealthy = 3` with `Spill`"),
             ("Weights", "`Weights` of 70 and 30"),
             ("Query", "a prepared query"),
-            ("Flapping", "any with a hold-down time, while instances flap"),
+            ("Flapping", "all policies with a hold-down time, while instances flap"),
         )
     ],
 )

@@ -218,7 +218,7 @@ class Measurement:
             self.results.add(f"{self.services}.{event}.{name}", value, unit)
 
         if event == "loss":
-            add("detected", self.first_event("requests are no longer sent there", began) - began, "s")
+            add("since_detection", max(moved) - self.first_event("requests are no longer sent there", began), "s")
         if moved:
             add("last", max(moved) - began, "s")
         add("cpu", servers.own, "s")

@@ -49,7 +49,7 @@ pub struct TargetSize {
     pub healthy: Amount,
     #[serde(rename = "u", skip_serializing_if = "Amount::is_empty")]
     pub unhealthy: Amount,
-    /// The create index of the instance that was registered last.
+    /// Instances with a higher create index have not been counted, except for the oldest ones.
     #[serde(rename = "i")]
     pub newest: u64,
     /// The unhealthy instances that have passed before, and that no other instance has replaced.

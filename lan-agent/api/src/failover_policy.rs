@@ -155,6 +155,8 @@ pub struct InstanceCount {
     pub available_weight_max: u16,
     /// The create index of the instance that was registered last.
     pub newest: u64,
+    /// The create index of the instance that was registered first.
+    pub oldest: u64,
     /// The unconfirmed instances without a critical check, whether the other numbers include them or not.
     pub unconfirmed: usize,
     /// The highest of their reasons.

@@ -192,6 +192,7 @@ pub fn count_since(
             continue;
         }
         count.newest = count.newest.max(created);
+        count.oldest = if count.total == 0 { created } else { count.oldest.min(created) };
 
         let weights = instance.service().value.weights;
         let passes = is_passing(&found) && behind == CheckStatus::Passing;

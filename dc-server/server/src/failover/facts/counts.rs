@@ -91,7 +91,7 @@ impl CountWriter {
         changed
     }
 
-    fn changed_services(&mut self, dc: &Datacenter, state: &CurrentState) -> Vec<FoldedKey> {
+    fn changed_services(&mut self, dc: &Datacenter, state: &CurrentState) -> BTreeSet<FoldedKey> {
         let catalog = state.catalog();
         let empty = Catalog::default();
         match self.catalogs.insert(dc.clone(), (state.lineage(), catalog.clone())) {
@@ -100,7 +100,7 @@ impl CountWriter {
                 let services = has_changed.then(|| catalog.changed_services(&before));
                 services.into_iter().flatten().cloned().collect()
             }
-            // The new state may lack services of the replaced one. Counting a service twice does no harm.
+            // The new state may lack services of the replaced one.
             replaced => {
                 let catalogs = replaced.iter().map(|(_, before)| before).chain([catalog]);
                 catalogs.flat_map(|all| all.changed_services(&empty)).cloned().collect()

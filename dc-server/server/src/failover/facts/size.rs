@@ -67,8 +67,18 @@ pub(crate) fn first(count: InstanceCount, failed: u64) -> TargetSize {
     expect_unconfirmed(size, count)
 }
 
-/// Returns the updated size of a target. `count` has all current instances, and `new` only the instances that were
-/// registered after `before` was observed.
+/// Returns the lowest create index of the instances that count as registered after `before` was observed; `None` if there
+/// are none.
+///
+/// The oldest instances never count as new. A restore gives all instances the same new index, but they are still the ones
+/// that were observed, and their failures must not be forgotten.
+pub(crate) fn first_new_index(before: TargetSize, count: InstanceCount) -> Option<u64> {
+    let known = before.newest.max(count.oldest);
+    (count.newest > known).then_some(known + 1)
+}
+
+/// Returns the updated size of a target. `count` has all current instances, and `new` only the instances from
+/// [`first_new_index`] on.
 ///
 /// The numbers tell what has happened to the earlier instances. If four fewer are healthy and one fewer is registered,
 /// one has left while passing, and three have failed.
@@ -93,7 +103,8 @@ pub(crate) fn follow(before: TargetSize, count: InstanceCount, new: InstanceCoun
     let mut size = TargetSize {
         healthy,
         unhealthy,
-        newest: count.newest,
+        // The index only rises with new instances, so that a restore does not change the records of all services.
+        newest: if new.total > 0 { count.newest } else { before.newest.min(count.newest) },
         failed: before.failed - failed_and_removed.instances + failing - replaced,
         lost: before.lost.plus(failed_and_removed),
         left: before.left.plus(gone.part(gone.instances.saturating_sub(before.added))),

@@ -281,10 +281,9 @@ impl FederationView {
     ) -> Result<TargetSize, RpcError> {
         // Without a mirror, nothing is known to have changed.
         let Some(state) = self.state(dc) else { return Ok(before) };
-        let new = if count.newest > before.newest {
-            query::count_since(state, dc, lookup, self.trust(dc), before.newest + 1)?
-        } else {
-            InstanceCount::default()
+        let new = match size::first_new_index(before, count) {
+            Some(index) => query::count_since(state, dc, lookup, self.trust(dc), index)?,
+            None => InstanceCount::default(),
         };
         Ok(size::follow(before, count, new))
     }

@@ -43,6 +43,24 @@ impl Service {
         self
     }
 
+    /// Applies a generated change to at most `len` instances.
+    fn change(&mut self, kind: i32, first: usize, len: usize) -> &mut Self {
+        let registered = self.instances.len();
+        let range = first.min(registered)..(first + len).min(registered);
+        match kind {
+            0 | 1 => self.add(len, kind == 0),
+            2 | 3 => self.set(range, kind == 2),
+            _ => self.remove(range),
+        }
+    }
+
+    /// Gives all instances the same new index, as the restore of a snapshot does.
+    fn restore(&mut self) -> &mut Self {
+        self.index += 1;
+        self.instances.iter_mut().for_each(|instance| instance.0 = self.index);
+        self
+    }
+
     fn count_since(&self, index: u64) -> InstanceCount {
         let mut count = InstanceCount::default();
         for (created, weight, is_healthy) in self.instances.iter().filter(|it| it.0 >= index) {
@@ -51,14 +69,16 @@ impl Service {
             count.healthy += usize::from(*is_healthy);
             count.healthy_weight += weight * u64::from(*is_healthy);
             count.newest = *created;
+            count.oldest = if count.total == 1 { *created } else { count.oldest };
         }
         count
     }
 
     /// Observes the changes, lets minutes pass, and returns the normal size.
     fn after(&mut self, minutes: u64) -> u64 {
-        let followed =
-            follow(self.size, self.count_since(0), self.count_since(self.size.newest + 1));
+        let count = self.count_since(0);
+        let new = first_new_index(self.size, count).map(|index| self.count_since(index));
+        let followed = follow(self.size, count, new.unwrap_or_default());
         self.size = self.timers.expire(Some(self.size), followed, &self.policy, self.now);
         let end = self.now + Duration::from_secs(60 * minutes);
         while let Some(due) = self.timers.next_check().filter(|due| *due <= end) {
@@ -117,6 +137,18 @@ fn the_unconfirmed_instances_of_a_backup_are_expected_back() {
     let one = InstanceCount { healthy: 1, healthy_weight: 1, unconfirmed: 9, ..failed };
     let size = follow(restored, one, none);
     assert_eq!((has_failed(size), earlier(size, one)), (false, 10));
+}
+
+#[test]
+fn a_restore_changes_no_record_and_forgets_no_failure() {
+    let mut service = Service::new(FailoverMode::InOrder);
+    service.set(0..6, false).after(1);
+    let before = service.size;
+    assert_eq!(service.restore().after(0), 10);
+    assert_eq!(service.size, before);
+
+    assert_eq!(service.add(6, false).after(60), 10);
+    assert_eq!(service.size.failed, 6);
 }
 
 #[test]
@@ -217,6 +249,20 @@ fn a_size_that_keeps_changing_settles_too() {
 
 proptest! {
     #[test]
+    fn restores_do_not_change_the_normal_size(
+        changes in proptest::collection::vec((0..5, 0..20_usize, 0..8_usize, 0..15_u64, any::<bool>()), 1..20),
+    ) {
+        let [mut plain, mut restored] = [FailoverMode::ByCapacity, FailoverMode::ByCapacity].map(Service::new);
+        for (kind, first, len, minutes, restores) in changes {
+            if restores {
+                restored.restore().after(0);
+            }
+            let expected = plain.change(kind, first, len).after(minutes);
+            prop_assert_eq!(restored.change(kind, first, len).after(minutes), expected);
+        }
+    }
+
+    #[test]
     fn an_outage_right_after_a_growth_leaves_at_least_half_of_the_size(
         (added, at_once) in (0..200_usize, 1..50_usize),
     ) {
@@ -235,14 +281,7 @@ proptest! {
         let mut service = Service::new(FailoverMode::ByCapacity);
         let mut most = 10;
         for (kind, first, len, minutes) in changes {
-            let registered = service.instances.len();
-            let range = first.min(registered)..(first + len).min(registered);
-            match kind {
-                0 | 1 => service.add(len, kind == 0),
-                2 | 3 => service.set(range, kind == 2),
-                _ => service.remove(range),
-            };
-            let normal = service.after(minutes);
+            let normal = service.change(kind, first, len).after(minutes);
             most = most.max(service.size.healthy.weight);
             prop_assert!((service.size.healthy.weight..=most).contains(&normal));
         }

@@ -102,7 +102,12 @@ def autoscaler() -> str:
         shell("causeway federation return -over=5s dc2")
         wait_for("the return of the other Services", lambda: all(fetch(DC2.url()) == "dc2" for _ in range(20)))
         traffic.wait_until_only("dc1")
+
+        # The earlier size is still three, so one pod only gets two thirds of the lookups, and two pods get all.
         DC2.scale(1, "jobs")
+        worker = DC2.url("worker", namespace="jobs")
+        wait_for("a share for the first pod", lambda: {fetch(worker) for _ in range(20)} == {"dc1", "dc2"})
+        DC2.scale(2, "jobs")
         traffic.wait_until_only("dc2")
     for cluster in DC1, DC2:
         cluster.kubectl("delete namespace jobs")

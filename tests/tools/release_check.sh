@@ -10,7 +10,7 @@ profile=$1 binary=$2
 # These need the processors. The others mostly wait, so their groups run at the same time. soak only gets the time that the others
 # leave, so it starts late.
 first=(release dist advisories fuzz compare kubernetes)
-groups=("clients soak" "migration-test alerts dist-test" "guides aws-test compose containers upgrade-test")
+groups=("clients upgrade-test" "guides aws-test migration-test alerts dist-test soak" "compose containers")
 
 if [ "$(id -u)" != 0 ]; then
   echo "$0: run this as root: the checks install packages, and create network namespaces" >&2

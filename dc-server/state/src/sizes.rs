@@ -4,10 +4,12 @@
 //! others have replaced them, and how many are gone. All servers compute the same normal sizes from them, also after a
 //! restart.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use api::catalog::{StrMap, Text};
 use serde::{Deserialize, Serialize};
 
-use crate::service_table::ServiceTable;
+use crate::{ChangeSet, service_table::ServiceTable};
 
 pub type SizeTable = ServiceTable<ServiceSizes>;
 
@@ -85,9 +87,40 @@ pub struct Amount {
     pub weight: u64,
 }
 
+impl SizeTable {
+    /// Takes over the sizes of the targets that had failed instances in the `snapshot` of an earlier cluster. The restored
+    /// catalog alone cannot tell these instances from ones that have never passed. The leader counts intact targets itself.
+    pub(super) fn adopt_failures(&mut self, index: u64, snapshot: &Self, touched: &mut ChangeSet) {
+        let mut changes = Vec::new();
+        for (service, saved) in snapshot.all() {
+            let failed = saved.targets.iter().filter(|(_, size)| size.has_failed());
+            let failed = Vec::from_iter(failed.cloned());
+            if failed.is_empty() {
+                continue;
+            }
+
+            let present = self.get(service).cloned().unwrap_or_default();
+            let scopes = BTreeSet::from_iter(present.scopes.iter().chain(&saved.scopes).cloned());
+            let mut targets = BTreeMap::from_iter(present.targets);
+            targets.extend(failed);
+            let sizes =
+                ServiceSizes { scopes: Vec::from_iter(scopes), targets: Vec::from_iter(targets) };
+            changes.push((service.clone(), sizes));
+        }
+        self.update(index, changes, touched);
+    }
+}
+
 impl ServiceSizes {
     pub fn get(&self, target: &str) -> Option<TargetSize> {
         self.targets.iter().find(|(name, _)| **name == *target).map(|(_, size)| *size)
+    }
+}
+
+impl TargetSize {
+    /// Returns whether an instance is missing because it has failed.
+    pub fn has_failed(self) -> bool {
+        self.failed > 0 || !self.lost.is_empty()
     }
 }
 

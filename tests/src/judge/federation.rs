@@ -11,10 +11,7 @@ use api::{
         HealthCheck, LEASE_META_KEY, Registration, Weights,
     },
     definition,
-    rpc::{
-        Consistency, FailoverExplain, Operation, RecordWrite, RpcRequest, operation,
-        snapshot::SnapshotRequest,
-    },
+    rpc::{Consistency, FailoverExplain, Operation, RecordWrite, RpcRequest, operation},
 };
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -153,10 +150,8 @@ impl Federation {
     /// Restores a backup. The source corrects the catalog with its next [`Self::register`].
     pub(super) fn restore(&mut self, dc: usize, backup: &Backup) {
         let id = Uuid::from_u128(self.rng.random());
-        let upload = SnapshotRequest::Upload { id, part: 0, data: backup.snapshot.clone().into() };
-        for request in [upload, SnapshotRequest::Restore { id, parts: 1, global: false }] {
-            self.cluster.request(APPLICATIONS[dc], Operation::Snapshot(request)).unwrap();
-        }
+        let request = |operation| self.cluster.request(APPLICATIONS[dc], operation).unwrap();
+        snapshots::restore(backup.snapshot.clone(), id, request);
         for (registered, saved) in self.registered.iter_mut().zip(&backup.registered) {
             registered.retain(|_, instance| instance.dc != dc);
             registered.extend(saved.iter().filter(|(_, instance)| instance.dc == dc));

@@ -5,6 +5,7 @@ use api::rpc::{
     snapshot::{SnapshotPart, SnapshotRequest},
 };
 use bytes::{Bytes, BytesMut};
+use uuid::Uuid;
 
 /// Saves a snapshot, with a function that sends requests.
 pub fn save(mut request: impl FnMut(Operation) -> Answer) -> Bytes {
@@ -21,4 +22,10 @@ pub fn save(mut request: impl FnMut(Operation) -> Answer) -> Bytes {
         next = SnapshotRequest::Next { server, id, part: number };
     }
     snapshot.freeze()
+}
+
+/// Restores a snapshot that fits into one part, without its global records if others have newer ones.
+pub fn restore(snapshot: Bytes, id: Uuid, mut request: impl FnMut(Operation) -> Answer) {
+    request(Operation::Snapshot(SnapshotRequest::Upload { id, part: 0, data: snapshot.into() }));
+    request(Operation::Snapshot(SnapshotRequest::Restore { id, parts: 1, global: false }));
 }

@@ -8,7 +8,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use api::{
     acl::{ANONYMOUS_ACCESSOR, AclSettings, DefaultPolicy, Secret},
     definition,
-    rpc::{Answer, Operation, RpcRequest, snapshot::SnapshotRequest},
+    rpc::{Answer, Operation, RpcRequest},
     token_name::TokenName,
 };
 use bytes::Bytes;
@@ -284,10 +284,7 @@ impl Story {
         match recovery {
             Recovery::Restore => {
                 let id = Uuid::from_u128(self.rng.random());
-                let upload = SnapshotRequest::Upload { id, part: 0, data: backup.into() };
-                for request in [upload, SnapshotRequest::Restore { id, parts: 1, global: false }] {
-                    self.call(Operation::Snapshot(request));
-                }
+                snapshots::restore(backup, id, |operation| self.call(operation));
             }
             Recovery::Accept => {
                 let query = json!({ "Name": "q", "Service": { "Service": "web" } });

@@ -29,8 +29,9 @@ use tests::{
     fault_schedule::ActiveFaults,
     judge::{DATACENTERS, SETTLING_TIME, Shares, TOLERANCE, datacenter_name, reported},
     simulated_callers::{CALLERS, Callers, Client},
-    simulated_cluster::SimulatedCluster,
+    simulated_cluster::{SimulatedCluster, snapshots},
 };
+use uuid::Uuid;
 
 const HOLD_DOWN: Duration = Duration::from_secs(20);
 
@@ -273,6 +274,32 @@ fn the_load_follows_the_policy_the_status_and_the_forecasts() {
         federation.cluster.retire(1);
         federation.cluster.run(SETTLING_TIME);
         federation.check("lost", lost);
+    }
+}
+
+#[test]
+fn a_rebuilt_datacenter_knows_the_failures_in_its_backup() {
+    for seed in seeds::of(3..4) {
+        let half = FailoverPolicy { min_healthy: MinHealthy::Percent(50), ..policy(3) };
+        let mut federation = Federation::generate(seed, half);
+        federation.failed = federation.weights[0].len() - 1;
+        (0..federation.failed).for_each(|it| federation.register(0, it, CheckStatus::Critical));
+        federation.cluster.run(SETTLING_TIME);
+        let damaged = reported(&federation.forecast(None)["Now"]);
+        assert!(damaged[0] < 0.5, "{damaged:?}");
+        let backup = snapshots::save(|operation| federation.cluster.request(0, operation).unwrap());
+
+        federation.cluster.rebuild(0);
+        federation.cluster.run(2 * SETTLING_TIME);
+        federation.cluster.start(0);
+        federation.cluster.run(4 * SETTLING_TIME);
+        let id = Uuid::from_u128(1);
+        snapshots::restore(backup, id, |operation| {
+            federation.cluster.request(0, operation).unwrap()
+        });
+        federation.callers = Callers::start(&mut federation.cluster, 0, CALLERS);
+        federation.cluster.run(3 * HOLD_DOWN);
+        federation.check_load("restored", Client::HttpByWeights, damaged);
     }
 }
 

@@ -17,7 +17,7 @@ use host::blocking::in_place;
 use raft::{RaftLeader, RaftServer, ReadConsistency};
 use state::{
     ApplyResult, LogCommand, WriteOp,
-    command::support::CommandGroup,
+    command::support::{CommandGroup, REBUILDS_REVISION},
     restore::{ABANDONED, RestoreScope},
     snapshot::SnapshotFormatError,
 };
@@ -27,7 +27,7 @@ use tracing::{info, warn};
 use uuid::Uuid;
 use wan_federation::health::timeline::TimelineEventKind;
 
-use crate::context::{Context, json, retry::RetryReason};
+use crate::context::{Context, all_servers_know, json, retry::RetryReason};
 use conversion::PendingImport;
 use open_saves::{OpenSaves, SnapshotSource};
 
@@ -190,8 +190,10 @@ impl Snapshots {
         let is_supported = self.context.raft.check_support(CommandGroup::Import).is_ok();
         let now_ms = is_supported.then(|| self.context.unix_time_ms());
         let marks_nodes = self.context.raft.check_support(CommandGroup::Confirmation).is_ok();
+        let adopts_failures = all_servers_know(&self.context.pool.members(), REBUILDS_REVISION);
         let Upload { id, parts, .. } = upload;
-        let op = WriteOp::RestoreSnapshot { id, parts, scope, now_ms, marks_nodes };
+        let op =
+            WriteOp::RestoreSnapshot { id, parts, scope, now_ms, marks_nodes, adopts_failures };
         let actor = self.context.actor(request);
         let applied = self.context.write(request, &op, epoch).await?;
         let answer = self.restore_answer(&applied)?;

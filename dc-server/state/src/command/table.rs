@@ -509,8 +509,12 @@ commands! {
             /// Whether the restored nodes need a confirmation. `false` while a server does not know this field.
             #[serde(default, skip_serializing_if = "std::ops::Not::not")]
             marks_nodes: bool,
+            /// Whether another cluster than that of the snapshot takes over its failed instances. `false` while a server
+            /// does not know this field.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            adopts_failures: bool,
         } => {
-            let restore = Restore { id, parts, scope, now_ms, marks_nodes };
+            let restore = Restore { id, parts, scope, now_ms, marks_nodes, adopts_failures };
             state.restore_snapshot(index, time, restore, touched)?
         },
 

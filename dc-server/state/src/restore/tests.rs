@@ -12,6 +12,7 @@ use crate::{
     catalog::CatalogPart,
     fixtures::{self, catalog_commands, create_session as session, create_token, lock_commands},
     record_table::{RecordKey, changes::ChangeKind},
+    sizes::{ServiceSizes, TargetSize},
     snapshot::{END, FrameTotals, MAGIC, SnapshotEncoder, checksum},
 };
 
@@ -69,6 +70,7 @@ impl Cluster {
             scope,
             now_ms: None,
             marks_nodes: false,
+            adopts_failures: true,
         });
         assert_eq!(restored, ApplyResult::Done(true));
         assert_eq!(self.state.staged(), None);
@@ -229,6 +231,7 @@ fn a_second_restore_replaces_one_that_was_not_completed() {
         scope: RestoreScope::Primary,
         now_ms: None,
         marks_nodes: false,
+        adopts_failures: false,
     };
     assert!(matches!(cluster.apply(&restore(parts + 1)), ApplyResult::Refused(_)));
     assert_eq!(cluster.state.staged().unwrap().id(), ID);
@@ -263,6 +266,26 @@ fn what_belongs_to_the_cluster_stays() {
     assert_eq!((state.cluster(), state.gossip_keys()), (before.cluster(), before.gossip_keys()));
     assert_eq!(state.clock().created_ms(), before.clock().created_ms());
     assert!(state.kv().get("a").is_some());
+}
+
+#[test]
+fn only_another_cluster_takes_over_the_failures_in_a_snapshot() {
+    let sizes = |newest: u64, failed: [u64; 2]| {
+        let sizes = failed.map(|failed| TargetSize { newest, failed, ..TargetSize::default() });
+        let targets = ["web in dc1", "web in dc2"].map(Text::from).into_iter().zip(sizes);
+        ServiceSizes { targets: targets.collect(), ..ServiceSizes::default() }
+    };
+    let write = |sizes| [WriteOp::SetSizes { services: vec![("web".into(), sizes)] }];
+    let saved = sizes(1, [3, 0]);
+    let present = sizes(2, [0, 1]);
+    let snapshot = Cluster::new(1000).with(&write(saved.clone())).save();
+
+    for (created_ms, dc1) in [(1000, &present), (9000, &saved)] {
+        let mut cluster = Cluster::new(created_ms).with(&write(present.clone()));
+        cluster.restore(&snapshot, RestoreScope::Secondary);
+        let restored = cluster.state.sizes().get(&"web".into()).unwrap();
+        assert_eq!(restored.targets, [dc1.targets[0].clone(), present.targets[1].clone()]);
+    }
 }
 
 #[test]
@@ -383,6 +406,7 @@ fn a_restore_neither_revives_dead_nodes_nor_outdates_running_ones() {
         scope,
         now_ms: None,
         marks_nodes: true,
+        adopts_failures: false,
     });
 
     let instances = |service: &str| {

@@ -137,7 +137,7 @@ impl<'a> Targets<'a> {
             count,
             unselected,
             normal,
-            has_failed: size::has_failed(size) || unselected.0 < unselected.1,
+            has_failed: size.has_failed() || unselected.0 < unselected.1,
             earlier: if is_declared { 0 } else { size::earlier(size, count) },
             floor: 0,
             reachable: health.accepts_requests()

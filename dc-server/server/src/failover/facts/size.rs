@@ -128,7 +128,7 @@ pub(crate) fn follow(before: TargetSize, count: InstanceCount, new: InstanceCoun
         size.just_added = (size.just_added + after_lost).min(healthy.instances);
     }
 
-    if healthy.is_empty() && !before.healthy.is_empty() && !has_failed(size) {
+    if healthy.is_empty() && !before.healthy.is_empty() && !size.has_failed() {
         size.lost = before.healthy.part(1);
         size.left = size.left.minus(size.left.part(1));
         size.stopped = size.stopped.saturating_sub(1);
@@ -141,7 +141,7 @@ pub(crate) fn follow(before: TargetSize, count: InstanceCount, new: InstanceCoun
 /// A rebuilt datacenter knows its instances only from the backup. They have run before, so their start is no first deployment.
 /// Only one counts as failed, because the service may have been scaled in since the backup.
 fn expect_unconfirmed(size: TargetSize, count: InstanceCount) -> TargetSize {
-    if count.unconfirmed == 0 || !size.healthy.is_empty() || has_failed(size) {
+    if count.unconfirmed == 0 || !size.healthy.is_empty() || size.has_failed() {
         return size;
     }
     let stopped = size.stopped.max(count.unconfirmed as u64 - 1);
@@ -161,11 +161,6 @@ pub(crate) fn earlier(size: TargetSize, count: InstanceCount) -> u64 {
     let registered = Amount { instances: count.total as u64, weight: count.total_weight };
     let known = if registered.is_empty() { size.lost } else { registered };
     u64::from(size.awaits_stopped) * instances * known.weight / known.instances.max(1)
-}
-
-/// Returns whether an instance is missing because it has failed.
-pub(crate) fn has_failed(size: TargetSize) -> bool {
-    size.failed > 0 || !size.lost.is_empty()
 }
 
 /// Returns the size without the instances that are no longer registered.

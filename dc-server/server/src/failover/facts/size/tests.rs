@@ -94,7 +94,7 @@ fn failed_instances_count_until_they_are_replaced() {
     let mut service = Service::new(FailoverMode::InOrder);
     assert_eq!(service.set(0..4, false).after(600), 10);
     assert_eq!(service.add(4, true).after(0), 10);
-    assert!(!has_failed(service.size));
+    assert!(!service.size.has_failed());
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn only_proportional_policies_remember_instances_that_left_while_passing() {
 fn the_last_instance_has_failed_however_it_leaves() {
     let mut service = Service::new(FailoverMode::InOrder);
     assert_eq!(service.remove(0..10).after(600), 1);
-    assert!(has_failed(service.size));
+    assert!(service.size.has_failed());
     assert_eq!(service.add(2, true).after(0), 2);
 }
 
@@ -132,11 +132,11 @@ fn the_unconfirmed_instances_of_a_backup_are_expected_back() {
     let failed = InstanceCount { total: 10, total_weight: 10, ..InstanceCount::default() };
     let restored = first(InstanceCount { unconfirmed: 10, ..failed }, 0);
     let none = InstanceCount::default();
-    assert!(has_failed(follow(restored, failed, none)), "this is no first deployment");
+    assert!(follow(restored, failed, none).has_failed(), "this is no first deployment");
 
     let one = InstanceCount { healthy: 1, healthy_weight: 1, unconfirmed: 9, ..failed };
     let size = follow(restored, one, none);
-    assert_eq!((has_failed(size), earlier(size, one)), (false, 10));
+    assert_eq!((size.has_failed(), earlier(size, one)), (false, 10));
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn stopped_instances_are_expected_back_for_ten_minutes_after_a_drain() {
 fn a_starting_instance_beside_one_that_leaves_is_no_failure() {
     let mut service = Service::new(FailoverMode::InOrder);
     assert_eq!(service.remove(0..6).add(6, false).after(0), 4);
-    assert!(!has_failed(service.size));
+    assert!(!service.size.has_failed());
 }
 
 #[test]
@@ -207,7 +207,7 @@ fn replacing_a_machine_after_scaling_in_is_no_failure() {
     service.remove(0..6).after(1);
     service.add(2, true).after(1);
     assert_eq!(service.set(0..2, false).after(0), 10);
-    assert!(!has_failed(service.size));
+    assert!(!service.size.has_failed());
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn an_instance_that_has_replaced_a_removed_one_hides_no_failure() {
     service.remove(0..1).after(0);
     service.add(1, true).after(1);
     assert_eq!(service.set(0..1, false).after(0), 10);
-    assert!(has_failed(service.size));
+    assert!(service.size.has_failed());
 }
 
 #[test]

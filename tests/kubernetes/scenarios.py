@@ -339,11 +339,17 @@ def teams() -> str:
 
 
 def one_of_30() -> str:
-    # Thirty pods with the usual request would not fit on the node.
-    DC1.deploy("cpu=10m")
-    DC1.deploy("replicas=30")
-    wait_for("the export", lambda: len(DC1.causeway("/v1/health/service/web?passing&no-failover")) == 30)
-    settle()
+    def deploy(replicas: int) -> None:
+        for cluster in DC1, DC2:
+            # Thirty pods with the usual request would not fit on the node.
+            cluster.deploy("cpu=10m")
+            cluster.deploy(f"replicas={replicas}")
+        path = "/v1/health/service/web?passing&no-failover"
+        wait_for("the exports", lambda: len(DC1.causeway(path)) == len(DC2.causeway(path)) == replicas)
+        settle()
+
+    # dc2 is as large as dc1. If it were overloaded, the first pod would have to relieve it.
+    deploy(30)
     DC1.fail_pods()
     wait_for("the failover", lambda: fetch(DC1.url()) == "dc2")
     with Traffic(DC1.url()) as traffic:
@@ -355,9 +361,7 @@ def one_of_30() -> str:
     answers = traffic.answers()
     assert answers["dc1"] <= answers.total() / 10, answers
     DC1.repair_pods()
-    DC1.deploy("replicas=2")
-    wait_for("the export", lambda: len(DC1.causeway("/v1/catalog/service/web")) == 2)
-    settle()
+    deploy(2)
     return f"the first pod to return got {answers['dc1']} of {answers.total()} requests"
 
 

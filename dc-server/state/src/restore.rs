@@ -14,7 +14,7 @@
 //! so blocking queries return, comparisons with earlier indexes fail, and mirrors in other
 //! datacenters start over. What belongs to the cluster rather than to its users stays: the clock, the
 //! cluster ID, the primary datacenter, the progress of a rebuild, gossip keys, recent requests, and lock delays.
-//! So do the leader's records of failovers, but another cluster learns from the snapshot which instances had failed.
+//! So do the leader's records of failovers, but another cluster learns from the snapshot how many instances had passed.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ pub(super) struct Restore {
     pub(super) scope: RestoreScope,
     pub(super) now_ms: Option<u64>,
     pub(super) marks_nodes: bool,
-    pub(super) adopts_failures: bool,
+    pub(super) notes_sizes: bool,
 }
 
 /// Which records the snapshot replaces. Encoded as whether this is the primary datacenter.
@@ -197,7 +197,7 @@ impl ReplicatedState {
         &mut self,
         index: u64,
         time: ChangeTime,
-        Restore { id, parts, scope, now_ms, marks_nodes, adopts_failures }: Restore,
+        Restore { id, parts, scope, now_ms, marks_nodes, notes_sizes }: Restore,
         touched: &mut ChangeSet,
     ) -> Result<ApplyResult, ApplyError> {
         let Some(staged) = self.staged.take_if(|staged| staged.has_parts(id, parts)) else {
@@ -216,8 +216,8 @@ impl ReplicatedState {
             self.catalog.keep_current_evidence(index, &replaced, touched);
         }
         // The cluster that has saved the snapshot has observed its instances since then.
-        if adopts_failures && self.clock.created_ms() != snapshot.clock.created_ms() {
-            self.sizes.adopt_failures(index, &snapshot.sizes, touched);
+        if notes_sizes && self.clock.created_ms() != snapshot.clock.created_ms() {
+            self.sizes.note_backup(index, &snapshot.sizes, touched);
         }
         self.rebuild.record_restore(scope);
         touched.replaced = true;

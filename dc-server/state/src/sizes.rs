@@ -4,7 +4,7 @@
 //! others have replaced them, and how many are gone. All servers compute the same normal sizes from them, also after a
 //! restart.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use api::catalog::{StrMap, Text};
 use serde::{Deserialize, Serialize};
@@ -76,6 +76,10 @@ pub struct TargetSize {
     /// Whether the `stopped` instances are expected back, because the target has been drained or empty since.
     #[serde(rename = "e", skip_serializing_if = "std::ops::Not::not")]
     pub awaits_stopped: bool,
+    /// How many instances had passed according to the backup of a rebuilt datacenter. The restored catalog alone cannot tell
+    /// failed instances from ones that have never passed. 0 once all instances are confirmed.
+    #[serde(rename = "b", skip_serializing_if = "crate::is_zero")]
+    pub in_backup: u64,
 }
 
 /// A number of instances, and the sum of their weights.
@@ -88,24 +92,19 @@ pub struct Amount {
 }
 
 impl SizeTable {
-    /// Takes over the sizes of the targets that had failed instances in the `snapshot` of an earlier cluster. The restored
-    /// catalog alone cannot tell these instances from ones that have never passed. The leader counts intact targets itself.
-    pub(super) fn adopt_failures(&mut self, index: u64, snapshot: &Self, touched: &mut ChangeSet) {
+    /// Sets [`TargetSize::in_backup`] from the `snapshot` of an earlier cluster.
+    pub(super) fn note_backup(&mut self, index: u64, snapshot: &Self, touched: &mut ChangeSet) {
         let mut changes = Vec::new();
         for (service, saved) in snapshot.all() {
-            let failed = saved.targets.iter().filter(|(_, size)| size.has_failed());
-            let failed = Vec::from_iter(failed.cloned());
-            if failed.is_empty() {
-                continue;
+            let present = self.get(service).cloned().unwrap_or_default();
+            let mut targets = BTreeMap::from_iter(present.targets);
+            for (name, size) in &saved.targets {
+                let passed = size.in_backup.max(size.healthy.instances + size.failed);
+                targets.entry(name.clone()).or_default().in_backup = passed;
             }
 
-            let present = self.get(service).cloned().unwrap_or_default();
-            let scopes = BTreeSet::from_iter(present.scopes.iter().chain(&saved.scopes).cloned());
-            let mut targets = BTreeMap::from_iter(present.targets);
-            targets.extend(failed);
-            let sizes =
-                ServiceSizes { scopes: Vec::from_iter(scopes), targets: Vec::from_iter(targets) };
-            changes.push((service.clone(), sizes));
+            let targets = Vec::from_iter(targets);
+            changes.push((service.clone(), ServiceSizes { targets, ..present }));
         }
         self.update(index, changes, touched);
     }

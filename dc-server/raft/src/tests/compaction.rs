@@ -48,7 +48,7 @@ async fn the_parts_of_a_restored_snapshot_are_removed_from_the_log() {
         scope: RestoreScope::Primary,
         now_ms: None,
         marks_nodes: false,
-        adopts_failures: false,
+        notes_sizes: false,
     };
     raft.write(LogCommand::new(None, &restore)).await.unwrap();
     let restored = raft.applied();

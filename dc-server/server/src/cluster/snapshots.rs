@@ -190,10 +190,9 @@ impl Snapshots {
         let is_supported = self.context.raft.check_support(CommandGroup::Import).is_ok();
         let now_ms = is_supported.then(|| self.context.unix_time_ms());
         let marks_nodes = self.context.raft.check_support(CommandGroup::Confirmation).is_ok();
-        let adopts_failures = all_servers_know(&self.context.pool.members(), REBUILDS_REVISION);
+        let notes_sizes = all_servers_know(&self.context.pool.members(), REBUILDS_REVISION);
         let Upload { id, parts, .. } = upload;
-        let op =
-            WriteOp::RestoreSnapshot { id, parts, scope, now_ms, marks_nodes, adopts_failures };
+        let op = WriteOp::RestoreSnapshot { id, parts, scope, now_ms, marks_nodes, notes_sizes };
         let actor = self.context.actor(request);
         let applied = self.context.write(request, &op, epoch).await?;
         let answer = self.restore_answer(&applied)?;

@@ -509,12 +509,12 @@ commands! {
             /// Whether the restored nodes need a confirmation. `false` while a server does not know this field.
             #[serde(default, skip_serializing_if = "std::ops::Not::not")]
             marks_nodes: bool,
-            /// Whether another cluster than that of the snapshot takes over its failed instances. `false` while a server
+            /// Whether another cluster than that of the snapshot notes the sizes in it. `false` while a server
             /// does not know this field.
             #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-            adopts_failures: bool,
+            notes_sizes: bool,
         } => {
-            let restore = Restore { id, parts, scope, now_ms, marks_nodes, adopts_failures };
+            let restore = Restore { id, parts, scope, now_ms, marks_nodes, notes_sizes };
             state.restore_snapshot(index, time, restore, touched)?
         },
 

@@ -12,7 +12,7 @@ use crate::{
     catalog::CatalogPart,
     fixtures::{self, catalog_commands, create_session as session, create_token, lock_commands},
     record_table::{RecordKey, changes::ChangeKind},
-    sizes::{ServiceSizes, TargetSize},
+    sizes::{Amount, ServiceSizes, TargetSize},
     snapshot::{END, FrameTotals, MAGIC, SnapshotEncoder, checksum},
 };
 
@@ -70,7 +70,7 @@ impl Cluster {
             scope,
             now_ms: None,
             marks_nodes: false,
-            adopts_failures: true,
+            notes_sizes: true,
         });
         assert_eq!(restored, ApplyResult::Done(true));
         assert_eq!(self.state.staged(), None);
@@ -231,7 +231,7 @@ fn a_second_restore_replaces_one_that_was_not_completed() {
         scope: RestoreScope::Primary,
         now_ms: None,
         marks_nodes: false,
-        adopts_failures: false,
+        notes_sizes: false,
     };
     assert!(matches!(cluster.apply(&restore(parts + 1)), ApplyResult::Refused(_)));
     assert_eq!(cluster.state.staged().unwrap().id(), ID);
@@ -269,22 +269,20 @@ fn what_belongs_to_the_cluster_stays() {
 }
 
 #[test]
-fn only_another_cluster_takes_over_the_failures_in_a_snapshot() {
-    let sizes = |newest: u64, failed: [u64; 2]| {
-        let sizes = failed.map(|failed| TargetSize { newest, failed, ..TargetSize::default() });
-        let targets = ["web in dc1", "web in dc2"].map(Text::from).into_iter().zip(sizes);
-        ServiceSizes { targets: targets.collect(), ..ServiceSizes::default() }
+fn only_another_cluster_notes_the_sizes_in_a_snapshot() {
+    let write = |size| {
+        let sizes = ServiceSizes { targets: vec![("dc1".into(), size)], scopes: Vec::new() };
+        [WriteOp::SetSizes { services: vec![("web".into(), sizes)] }]
     };
-    let write = |sizes| [WriteOp::SetSizes { services: vec![("web".into(), sizes)] }];
-    let saved = sizes(1, [3, 0]);
-    let present = sizes(2, [0, 1]);
-    let snapshot = Cluster::new(1000).with(&write(saved.clone())).save();
+    let healthy = Amount { instances: 1, weight: 1 };
+    let present = TargetSize { healthy, ..TargetSize::default() };
+    let snapshot = Cluster::new(1000).with(&write(TargetSize { failed: 3, ..present })).save();
 
-    for (created_ms, dc1) in [(1000, &present), (9000, &saved)] {
-        let mut cluster = Cluster::new(created_ms).with(&write(present.clone()));
+    for (created_ms, in_backup) in [(1000, 0), (9000, 4)] {
+        let mut cluster = Cluster::new(created_ms).with(&write(present));
         cluster.restore(&snapshot, RestoreScope::Secondary);
         let restored = cluster.state.sizes().get(&"web".into()).unwrap();
-        assert_eq!(restored.targets, [dc1.targets[0].clone(), present.targets[1].clone()]);
+        assert_eq!(restored.get("dc1"), Some(TargetSize { in_backup, ..present }));
     }
 }
 
@@ -406,7 +404,7 @@ fn a_restore_neither_revives_dead_nodes_nor_outdates_running_ones() {
         scope,
         now_ms: None,
         marks_nodes: true,
-        adopts_failures: false,
+        notes_sizes: false,
     });
 
     let instances = |service: &str| {

@@ -174,7 +174,7 @@ fn a_restore_continues_from_a_snapshot() {
         scope: RestoreScope::Primary,
         now_ms: None,
         marks_nodes: false,
-        adopts_failures: false,
+        notes_sizes: false,
     };
     for (index, op) in (4..).zip(parts[3..].iter().chain([&restore])) {
         read.apply(index, &LogCommand::new(None, op), &mut ChangeSet::default()).unwrap();

@@ -260,7 +260,7 @@ fn restore_commands() -> [WriteOp; 3] {
             scope: RestoreScope::Primary,
             now_ms: None,
             marks_nodes: false,
-            adopts_failures: false,
+            notes_sizes: false,
         },
         WriteOp::CancelRestore { id },
     ]

@@ -9,6 +9,7 @@
 //! | was deregistered while passing | only under proportional policies, for `scale_in_delay`. The last one counts as failed |
 //! | has a lower weight than before | no |
 //! | has only been seen unconfirmed, as after a rebuild | like one that was deregistered while passing, and is expected back |
+//! | had passed according to the backup of a rebuilt datacenter, and fails | like one that has passed here |
 //!
 //! The new instance may also come first, as in a blue-green deployment.
 //!
@@ -112,6 +113,7 @@ pub(crate) fn follow(before: TargetSize, count: InstanceCount, new: InstanceCoun
         just_added: replacements.saturating_sub(gone.instances),
         stopped: before.stopped + leaving.instances,
         awaits_stopped: before.awaits_stopped,
+        in_backup: before.in_backup,
     };
 
     // Instances that begin to pass replace missing ones. The rest is growth.
@@ -133,9 +135,31 @@ pub(crate) fn follow(before: TargetSize, count: InstanceCount, new: InstanceCoun
         size.left = size.left.minus(size.left.part(1));
         size.stopped = size.stopped.saturating_sub(1);
     }
+    size = recall_failures(size, count);
     size.awaits_stopped &= size.stopped > 0;
     debug_assert!(size.failed <= size.unhealthy.instances, "only unhealthy instances have failed");
     expect_unconfirmed(size, count)
+}
+
+/// Counts the unhealthy instances of a rebuilt datacenter as failed, as far as they had passed according to its backup.
+/// With four in the backup, one healthy and five unhealthy instances, three have failed. Instances that are no longer
+/// registered do not count, because the service may have been scaled in since the backup.
+fn recall_failures(size: TargetSize, count: InstanceCount) -> TargetSize {
+    let unconfirmed = count.unconfirmed as u64;
+    if size.healthy.is_empty() && unconfirmed > 0 {
+        // The check results may still be the ones of the backup.
+        return size;
+    }
+
+    let known = size.healthy.instances + unconfirmed + size.failed + size.lost.instances;
+    let unexplained = size.unhealthy.instances.saturating_sub(unconfirmed + size.failed);
+    let recalled = unexplained.min(size.in_backup.saturating_sub(known));
+    TargetSize {
+        failed: size.failed + recalled,
+        stopped: size.stopped.saturating_sub(recalled),
+        in_backup: if unconfirmed > 0 { size.in_backup } else { 0 },
+        ..size
+    }
 }
 
 /// A rebuilt datacenter knows its instances only from the backup. They have run before, so their start is no first deployment.
@@ -170,6 +194,7 @@ pub(crate) fn registered(size: TargetSize) -> TargetSize {
         left: Amount::default(),
         stopped: 0,
         awaits_stopped: false,
+        in_backup: 0,
         ..size
     }
 }

@@ -140,6 +140,38 @@ fn the_unconfirmed_instances_of_a_backup_are_expected_back() {
 }
 
 #[test]
+fn only_registered_instances_of_a_backup_count_as_failed() {
+    let count = |healthy: usize, unhealthy: usize, unconfirmed: usize| {
+        let total = healthy + unhealthy + unconfirmed;
+        let healthy_weight = healthy as u64;
+        let total_weight = total as u64;
+        InstanceCount {
+            healthy,
+            healthy_weight,
+            total,
+            total_weight,
+            unconfirmed,
+            ..Default::default()
+        }
+    };
+    let policy = FailoverPolicy::default();
+    let noted = TargetSize { in_backup: 4, ..TargetSize::default() };
+
+    for (counts, expected) in [
+        (vec![count(1, 5, 0)], 4),
+        (vec![count(1, 0, 0), count(1, 3, 0)], 1),
+        (vec![count(1, 2, 1)], 3),
+        (vec![count(0, 0, 4), count(1, 3, 0)], 4),
+        (vec![count(0, 0, 4), count(0, 4, 0)], 4),
+        (vec![count(0, 3, 1), count(1, 0, 0)], 1),
+    ] {
+        let none = InstanceCount::default();
+        let size = counts.iter().fold(noted, |size, count| follow(size, *count, none));
+        assert_eq!((normal(size, &policy).instances, size.stopped), (expected, 0), "{counts:?}");
+    }
+}
+
+#[test]
 fn a_restore_changes_no_record_and_forgets_no_failure() {
     let mut service = Service::new(FailoverMode::InOrder);
     service.set(0..6, false).after(1);

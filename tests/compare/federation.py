@@ -79,7 +79,9 @@ class Federation:
         for dc in DATACENTERS:
             self.await_success(f"{dc}-c1", "/v1/acl/policies")
             self.await_success(f"{dc}-c1", "/v1/agent/connect/ca/leaf/ready")
-            self.await_success(f"{dc}-c1", f"/v1/catalog/node/{dc}-c1", b"Address")
+            # A node that registers later would count as a record of a case.
+            for node in f"{dc}-s1", f"{dc}-c1":
+                self.await_success(f"{dc}-s1", f"/v1/catalog/node/{node}", b"Address")
 
     def await_success(self, agent: str, path: str, content: bytes = b"") -> None:
         def succeeds() -> bool:

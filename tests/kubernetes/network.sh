@@ -24,6 +24,9 @@ route add 10.20$other.0.0/24 via 10.77.0.$other
 COMMANDS
   # Otherwise, the connections that failed during a cut would disturb later scenarios: see "Limits" in docs/reference/kubernetes.md.
   ip netns exec "$name" sysctl --quiet --write net.netfilter.nf_conntrack_tcp_timeout_syn_sent=10
+  # A new Service has no rules for up to a second. The node would remember an attempt in that time as one that needs no rule, so
+  # its retries, and later connections from its port, would time out. It does not remember a packet that it drops.
+  ip netns exec "$name" iptables -A FORWARD -d "10.10$1.0.0/16" -j DROP
   ip route add "10.20$1.0.0/24" via "10.77.0.$1"
   ip route add "10.10$1.0.0/16" via "10.77.0.$1"
   # Children of the present cgroups, so that the limits of the caller still apply.

@@ -230,6 +230,13 @@ def start_consul(federation: Federation) -> None:
 
     wait_for("Consul has replicated the built-in policy and tokens", acl_records, [1, 2] * len(CONSUL_SERVERS))
 
+    def have_synced() -> bool:
+        """The leader registers a node without its metadata, which the agent adds with its first sync."""
+        nodes = [node for server in CONSUL_SERVERS.values() for node in federation.consul_get(server, "catalog/nodes")]
+        return all(node["Meta"] for node in nodes)
+
+    retry("Consul's agents have synced their nodes", have_synced)
+
 
 def follow_guide(federation: Federation) -> None:
     federation.shell.run("Start")

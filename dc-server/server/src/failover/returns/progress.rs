@@ -158,7 +158,7 @@ pub(super) fn adopt_waits(
 }
 
 /// Returns whether the ceiling of the target at index `at` must be stored: it moves lookups, or it
-/// is stored already and the target would usually have lookups but still waits for their return.
+/// is stored already and the target still waits for their return.
 /// `statuses` already contain the new ceilings.
 fn is_needed(
     policy: &FailoverPolicy,
@@ -170,13 +170,20 @@ fn is_needed(
     let shares = divide(policy, statuses);
     let usual = intact_share(policy, statuses, at);
     let moves_lookups = usual > shares[at] + EPSILON && shares.iter().any(|share| *share > 0.0);
-    // A waiting target answers if no other one can. Its ceiling then moves nothing, but must stay until the
-    // target is complete and may take its lookups back.
-    let waits = !statuses[at].is_complete(policy) || needs_permission(policy, stored);
-    // An unreachable datacenter may have dropped back among the nearest ones, so that its usual share is now
-    // 0. It still counts as having had lookups while the requested target does not answer all of them.
-    let has_had_lookups = usual > 0.0 || (!statuses[at].reachable && shares[0] < 1.0 - EPSILON);
-    moves_lookups || (!is_new && waits && has_had_lookups)
+
+    let target = &statuses[at];
+    let may_rise = target.is_complete(policy) && !needs_permission(policy, stored);
+    let stays = if usual > 0.0 {
+        // A waiting target answers if no other one can. Its ceiling then moves nothing, but must stay until the
+        // target is complete and may take its lookups back.
+        !may_rise
+    } else {
+        // A datacenter can drop back among the nearest ones during an outage, or with the first round trips after it, and
+        // then move up again. So its return goes on while the requested target does not answer all lookups.
+        let is_out = !target.reachable || target.evidence != Evidence::Confirmed;
+        (is_out || may_rise) && shares[0] < 1.0 - EPSILON
+    };
+    moves_lookups || (!is_new && stays)
 }
 
 /// Returns why a target is limited. A ceiling that a failure has lowered keeps that cause during its return, but not if

@@ -325,6 +325,27 @@ fn only_ceilings_that_move_lookups_are_stored() {
 }
 
 #[test]
+fn a_return_goes_on_while_its_datacenter_is_not_the_nearest() {
+    let mut timeline = Timeline::new(FailoverPolicy::default());
+    let intact = sized(30, 30, 1);
+    let lost = TargetStatus { reachable: false, ..intact };
+    let unconfirmed = TargetStatus { evidence: Evidence::Missing, ..sized(0, 30, 1) };
+    // The callers have no instances of their own, so the substitute is not overloaded.
+    let none = sized(0, 0, 1);
+    timeline.advance(0, &[none, lost, intact]);
+
+    for (now, second) in [(1, lost), (2, unconfirmed), (3, intact)] {
+        timeline.statuses[1] = second;
+        let mut candidates = timeline.candidates();
+        candidates.swap(1, 2);
+        let now = Duration::from_secs(now);
+        timeline.stored = advance(&timeline.policy, &candidates, &mut timeline.memory, now);
+    }
+    assert_eq!(timeline.advance(32, &[none, intact, intact]), [0, 0, 100]);
+    assert_eq!(timeline.advance(33, &[none, intact, intact]), [0, 10, 90]);
+}
+
+#[test]
 fn instances_that_are_stopped_during_a_drain_must_be_back_first() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
     let mut at = |now, healthy, drained| {

@@ -116,6 +116,18 @@ fn answers_carry_the_shares_of_warning_instances_with_different_weights() {
     }
 }
 
+#[test]
+fn two_datacenters_that_only_warn_do_not_overload_the_third() {
+    let steps = [1, 2].map(|dc| Some(Step { action: Action::WarnAll, dc, part: 1.0 }));
+    let story = Story { caller: Caller::Dns, ..Story::plain([3, 3, 3], steps.to_vec()) };
+    for seed in seeds::of(0..1) {
+        let verdict = day::run(seed, std::slice::from_ref(&story), &[None; 2]);
+        assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
+        let missed = verdict.statistics.missed_limits();
+        assert!(missed.iter().all(|limit| limit.ends_with("was not judged")), "{missed:#?}");
+    }
+}
+
 fn run_day(
     seed: u64,
     services: usize,

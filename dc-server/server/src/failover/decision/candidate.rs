@@ -160,6 +160,7 @@ impl<'a> Targets<'a> {
             weight: policy.mode.weights().and_then(|weights| weights.get(dc)).copied().unwrap_or(0),
             stored: stored.as_ref().map(|stored| stored.percent),
             awaits_permission: stored.as_ref().is_some_and(awaits_permission),
+            only_warns: false,
         };
         Ok(Candidate { target: target.clone(), name, status, stored, size, is_declared })
     }

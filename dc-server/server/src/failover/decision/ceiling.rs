@@ -75,6 +75,8 @@ pub struct TargetStatus {
     pub stored: Option<u8>,
     /// Whether the stored ceiling waits for an operator if the return is manual.
     pub awaits_permission: bool,
+    /// Whether all instances that count as healthy only do so in [`Self::with_warnings`].
+    pub only_warns: bool,
 }
 
 /// Whether the instances of a target are confirmed. For a lost datacenter, [`TargetStatus::reachable`] says all.
@@ -167,6 +169,7 @@ impl TargetStatus {
     pub fn with_warnings(mut self) -> Self {
         let count = &mut self.count;
         if count.available > count.healthy && count.available_weight > count.healthy_weight {
+            self.only_warns = count.healthy == 0;
             count.healthy = count.available;
             count.healthy_weight = count.available_weight;
             count.weight_max = count.available_weight_max;

@@ -164,7 +164,12 @@ impl Comparison<'_> {
     /// assumed to leave a target that only lacks some instances for complete targets alone, so that two damaged datacenters do not swap
     /// their callers.
     fn add_other_callers(self, targets: &[TargetStatus], own: usize, demands: &mut [f64]) {
-        let target = TargetStatus { is_blocked: false, is_degraded: false, ..targets[own] };
+        // Their leader stores a ceiling of 0 if no instance passes. Ours only does if that moves our own lookups.
+        let for_them = |at: usize| TargetStatus {
+            stored: if targets[at].only_warns { Some(0) } else { targets[at].stored },
+            ..targets[at]
+        };
+        let target = TargetStatus { is_blocked: false, is_degraded: false, ..for_them(own) };
         let accepted = Ceiling::of(self.policy, &TargetStatus { floor: 0, ..target }).value();
         if accepted == 1.0 {
             demands[own] += target.demand() as f64;
@@ -177,7 +182,7 @@ impl Comparison<'_> {
             listed.insert(position.min(listed.len()), 0);
         }
         listed.retain(|at| *at != own);
-        let in_order = Vec::from_iter(once(target).chain(listed.iter().map(|at| targets[*at])));
+        let in_order = Vec::from_iter(once(target).chain(listed.iter().copied().map(for_them)));
         for (at, share) in zip(once(own).chain(listed), divide(self.policy, &in_order)) {
             let stays = is_damaged && !targets[at].is_complete(self.policy);
             demands[if stays { own } else { at }] += target.demand() as f64 * share;
@@ -206,7 +211,7 @@ fn overload(loads: &[f64], alternative: &[f64]) -> Option<HighestLoad> {
 
 #[cfg(test)]
 mod tests {
-    use api::failover_policy::{FailoverMode, MinHealthy};
+    use api::failover_policy::{FailoverMode, InstanceCount, MinHealthy};
 
     use super::*;
     use crate::failover::decision::shares::{percent, tests::sized};
@@ -238,6 +243,18 @@ mod tests {
         let mut targets = [sized(4, 10, 1), sized(10, 10, 1), sized(0, 10, 1)];
         Comparison { policy: &half, listed_after: Some(1) }.set_floors(&mut targets);
         assert_eq!(percent(divide(&half, &targets)[0]), 86, "30 on 14 instances");
+    }
+
+    #[test]
+    fn two_targets_that_only_warn_do_not_rely_on_each_other_to_keep_their_callers() {
+        let failed = TargetStatus { has_failed: true, ..sized(0, 3, 1) };
+        let count = InstanceCount { available: 3, available_weight: 3, ..failed.count };
+        let warning = TargetStatus { count, ..failed }.with_warnings();
+        let mut targets = [TargetStatus { stored: Some(0), ..warning }, sized(3, 3, 1), warning];
+
+        let policy = FailoverPolicy::default();
+        Comparison { policy: &policy, listed_after: Some(1) }.set_floors(&mut targets);
+        assert_eq!(divide(&policy, &targets), [1.0, 0.0, 0.0]);
     }
 
     #[test]

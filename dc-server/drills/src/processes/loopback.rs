@@ -5,7 +5,7 @@
 //! runs, so topologies that start at the same time get different blocks.
 
 use std::{
-    io,
+    fs, io,
     net::{Ipv4Addr, TcpListener},
 };
 
@@ -32,14 +32,15 @@ pub struct LoopbackBlock {
 }
 
 impl LoopbackBlock {
-    /// Reserves a free block, starting the search at `start`. Blocks in which `port` is in use are
-    /// skipped.
+    /// Reserves a free block, starting the search at `start`. Blocks in which `port` or any UDP port is in
+    /// use are skipped: the agents of a killed run outlive its reservation for a moment.
     pub fn claim(start: u32, port: u16) -> io::Result<Self> {
         let count = u32::from(*BLOCKS.end() - *BLOCKS.start()) + 1;
         let mut last = io::Error::from(io::ErrorKind::AddrInUse);
         for nth in 0..count {
             let second = BLOCKS.start() + ((start.wrapping_add(nth)) % count) as u8;
             match Self::claim_exact(second, port) {
+                Ok(_) if has_udp_socket(second) => {}
                 Ok(block) => return Ok(block),
                 Err(error) => last = error,
             }
@@ -80,6 +81,16 @@ impl LoopbackBlock {
     }
 }
 
+/// Returns whether a UDP socket is bound to an address of the block with this second octet.
+fn has_udp_socket(second: u8) -> bool {
+    // The second column has the local address, as a hexadecimal number in the byte order of this machine.
+    let sockets = fs::read_to_string("/proc/net/udp").unwrap_or_default();
+    let local = sockets.lines().filter_map(|line| line.split_whitespace().nth(1)?.split_once(':'));
+    local
+        .filter_map(|(address, _)| u32::from_str_radix(address, 16).ok())
+        .any(|address| address.to_ne_bytes().starts_with(&[127, second]))
+}
+
 /// Returns the other one of a node's two possible addresses.
 pub(super) fn alternate(address: Ipv4Addr) -> Ipv4Addr {
     let [first, block, datacenter, node] = address.octets();
@@ -95,6 +106,15 @@ mod tests {
         let first = LoopbackBlock::claim(7, 8298).unwrap();
         let second = LoopbackBlock::claim(7, 8298).unwrap();
         assert_ne!(first.address(0, 0), second.address(0, 0));
+    }
+
+    #[test]
+    fn block_of_an_agent_that_is_still_stopping_is_skipped() {
+        let ended = LoopbackBlock::claim(150, 8298).unwrap();
+        let agent = ended.address(0, 1);
+        let _link = std::net::UdpSocket::bind((agent, 8300)).unwrap();
+        drop(ended);
+        assert_ne!(LoopbackBlock::claim(150, 8298).unwrap().address(0, 1), agent);
     }
 
     #[test]

@@ -203,17 +203,20 @@ async fn clients_of_different_segments_share_the_catalog_but_no_gossip() {
     let row = |name: &str, segment: &str| (name.to_owned(), segment.to_owned());
     let clients = [row("dc1-c1", "<default>"), row("dc1-c2", "alpha")];
     let all = [&clients[..], &[row("dc1-s1", "<all>")]].concat();
-    until(timeouts::LONG, "the server lists both clients", async || match listed(server, &[]) {
-        found if found == all => Ok(()),
-        found => Err(format!("{found:?}")),
-    })
-    .await;
-    assert_eq!(
-        listed(server, &["-segment=alpha"]),
-        [row("dc1-c2", "alpha"), row("dc1-s1", "alpha")]
-    );
-    assert_eq!(listed(default, &[]), [clients[0].clone(), row("dc1-s1", "<all>")]);
-    assert_eq!(listed(alpha, &[]), [clients[1].clone(), row("dc1-s1", "alpha")]);
+    let in_default = vec![clients[0].clone(), row("dc1-s1", "<all>")];
+    let in_alpha = vec![clients[1].clone(), row("dc1-s1", "alpha")];
+    for (agent, args, expected) in [
+        (server, &[][..], &all),
+        (server, &["-segment=alpha"], &in_alpha),
+        (default, &[], &in_default),
+        (alpha, &[], &in_alpha),
+    ] {
+        until(timeouts::LONG, "the agent lists its members", async || match listed(agent, args) {
+            found if found == *expected => Ok(()),
+            found => Err(format!("{found:?} instead of {expected:?}")),
+        })
+        .await;
+    }
 
     let client = default.client();
     assert_eq!(client.json("/v1/operator/segment").await.unwrap(), json!(["", "alpha"]));

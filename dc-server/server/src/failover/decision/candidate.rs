@@ -102,6 +102,12 @@ impl<'a> Targets<'a> {
         Ok(all)
     }
 
+    /// Returns whether the lookup selects a tag or subset that has no records yet.
+    pub(crate) fn follows_whole_service(&self) -> bool {
+        !self.scope_name.is_empty()
+            && self.sizes.is_none_or(|sizes| !sizes.scopes.contains(&self.scope))
+    }
+
     /// Returns whether the requested instances answer although their checks fail ([`super::check_limit`]). A drain
     /// overrides that: the checks in a drained datacenter fail because its instances are stopped.
     pub(crate) fn ignores_checks(&self, Candidate { target, status, .. }: &Candidate) -> bool {
@@ -207,16 +213,11 @@ impl<'a> Targets<'a> {
     ) -> Result<Option<StoredCeiling>, RpcError> {
         let Some(record) = self.record else { return Ok(None) };
 
-        if self.scope_name.is_empty()
-            || self.sizes.is_some_and(|sizes| sizes.scopes.contains(&self.scope))
-        {
+        if !self.follows_whole_service() {
             return Ok(stored_ceiling(record, name, count));
         }
 
-        let whole = FailoverTarget {
-            dc: target.dc.clone(),
-            ..FailoverTarget::local(target.service.clone())
-        };
+        let whole = target.whole_service();
         let all = self.view.count(whole.datacenter(self.view), &whole.count_lookup(None))?;
         let is_unaffected = count.healthy == count.total && all.healthy < all.total;
         let of_whole = stored_ceiling(record, &whole.name(self.view.home()), all);

@@ -32,6 +32,11 @@ impl FailoverTarget {
         Self { dc: None, service, selection: Selection::default(), only_passing: false }
     }
 
+    /// Returns the target with all instances of this service in the same datacenter.
+    pub fn whole_service(&self) -> Self {
+        Self { dc: self.dc.clone(), ..Self::local(self.service.clone()) }
+    }
+
     pub fn datacenter<'a>(&'a self, view: &'a FederationView) -> &'a Datacenter {
         self.dc.as_ref().unwrap_or(view.home())
     }

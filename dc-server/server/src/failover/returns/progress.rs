@@ -25,6 +25,7 @@ use api::{
     failover_policy::{FailoverPolicy, ReturnMode},
 };
 use state::failovers::{CeilingCause, ReturnPhase, StoredCeiling};
+use topology::Datacenter;
 
 use super::{
     pause::PausedTargets,
@@ -64,6 +65,16 @@ impl ProgressMemory {
     pub fn next_check(&self) -> Option<Duration> {
         let probations = self.probations.values().map(|(end, _)| end);
         self.next_steps.values().chain(probations).copied().chain(self.paused.next_check()).min()
+    }
+
+    /// Returns the memory for a scope that takes its ceilings over from the whole service, whose memory this is. Their
+    /// returns then end together.
+    pub(super) fn for_scope(&self, candidates: &[Candidate], home: &Datacenter) -> Self {
+        let inheriting = candidates.iter().filter(|candidate| candidate.stored.is_some());
+        let next_steps = inheriting.filter_map(|Candidate { name, target, .. }| {
+            Some((name.clone(), *self.next_steps.get(&target.whole_service().name(home))?))
+        });
+        Self { next_steps: next_steps.collect(), ..Self::default() }
     }
 }
 

@@ -81,6 +81,8 @@ struct ScopeTargets {
     scope: LookupScope,
     plan: FailoverPlan,
     candidates: Vec<Candidate>,
+    /// See [`Targets::follows_whole_service`].
+    follows_whole_service: bool,
 }
 
 impl RecordFacts<'_> {
@@ -122,6 +124,8 @@ impl RecordFacts<'_> {
             stays
         });
 
+        before.start_new_scopes(&all, self.view.home());
+
         let mut records = ServiceRecords::default();
         let mut ceilings = Vec::new();
         for targets in &mut all {
@@ -160,8 +164,9 @@ impl RecordFacts<'_> {
         if plan.targets.len() < 2 && plan.policy.max_failing.is_none() {
             return Ok(None);
         }
-        let candidates = Targets::new(self.view, &plan, &subject).all()?;
-        Ok(Some(ScopeTargets { scope, plan, candidates }))
+        let targets = Targets::new(self.view, &plan, &subject);
+        let (candidates, follows_whole_service) = (targets.all()?, targets.follows_whole_service());
+        Ok(Some(ScopeTargets { scope, plan, candidates, follows_whole_service }))
     }
 
     /// Returns the scopes in use, and those that wait for an operator.
@@ -307,6 +312,17 @@ impl ScopeTargets {
 }
 
 impl ServiceTimers {
+    /// Lets each scope that gets its first records continue the return of the whole service.
+    fn start_new_scopes(&mut self, all: &[ScopeTargets], home: &Datacenter) {
+        for targets in all.iter().filter(|targets| targets.follows_whole_service) {
+            let Some(whole) = self.returns.get(&scope::describe(&LookupScope::default())) else {
+                return;
+            };
+            let memory = whole.for_scope(&targets.candidates, home);
+            self.returns.insert(scope::describe(&targets.scope), memory);
+        }
+    }
+
     fn next_check(&self) -> Option<Duration> {
         let returns = self.returns.values().filter_map(ProgressMemory::next_check);
         let sizes = self.sizes.values().filter_map(SizeTimers::next_check);

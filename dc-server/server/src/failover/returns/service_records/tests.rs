@@ -1,4 +1,4 @@
-//! Checks which services the leader may skip when a drain takes a step, and what counts as a failure.
+//! Checks which services the leader may skip when a drain takes a step, what counts as a failure, and when a tag returns.
 
 use api::{
     catalog::{CatalogService, Deregistration, DeregistrationTarget, Registration},
@@ -7,7 +7,10 @@ use api::{
 use state::{WriteOp, sizes::InstanceFilter};
 
 use super::*;
-use crate::failover::fixture::{TestFederation, dc};
+use crate::failover::{
+    decision::decide,
+    fixture::{TestFederation, dc},
+};
 
 /// Passing and critical instances.
 const SIZES: [(usize, usize); 4] = [(0, 0), (1, 0), (4, 0), (1, 3)];
@@ -86,5 +89,43 @@ fn the_last_instance_of_a_tag_only_counts_as_failed_if_it_is_deregistered() {
         federation.write(1, &change);
         federation.register(2, "web", "primary", 1, 0);
         assert_eq!(records(&federation.views()[0]).failover.is_some(), is_failover);
+    }
+}
+
+/// A balancer that watches the list of services only asks for its tag again when the shares of the whole service change.
+#[test]
+fn a_tag_that_gets_its_records_during_a_return_returns_with_its_service() {
+    let filter = InstanceFilter { tags: vec!["a".into()], ..Default::default() };
+    let tag = LookupScope { subset: None, filter: Some(filter.into()) };
+
+    // The instance fails in second 1, and passes from second 2. The return ends in second 59.
+    for first_survey in 0..60 {
+        let mut federation = TestFederation::new(2);
+        federation.register(2, "web", "a", 1, 0);
+        let mut timers = ServiceTimers::default();
+        let mut survey = Survey::default();
+
+        for second in 0..=60 {
+            let critical = usize::from(second == 1);
+            federation.register(1, "web", "a", 1 - critical, critical);
+            if second == first_survey {
+                survey.scopes.entry("web".into()).or_default().extend([tag.clone()]);
+            }
+
+            let view = &federation.views()[0];
+            let now = MIRRORS_WAIT + Duration::from_secs(second);
+            let facts = RecordFacts { view, survey: Some(&survey), removed: &[], now };
+            let records = facts.records(&"web".into(), &mut timers, || 0).unwrap();
+            federation.store_failover(1, "web", records.failover.unwrap_or_default());
+            let services = vec![("web".into(), records.sizes)];
+            federation.write(1, &WriteOp::SetSizes { services });
+
+            let [of_service, of_tag] = [&LookupScope::default(), &tag].map(|scope| {
+                let subject = scope::subject(&"web".into(), scope);
+                decide(&federation.views()[0], &subject).unwrap().unwrap().parts
+            });
+            assert_eq!(of_tag, of_service, "second {second}, records from second {first_survey}");
+            assert_eq!(of_service.iter().any(|part| part.target == 1), (1..59).contains(&second));
+        }
     }
 }

@@ -125,9 +125,13 @@ fn a_probe_measures_the_line() {
                 sleep(30 * SECOND).await;
                 federation.network.links().default = line.with_loss(loss);
                 let target = LinkTarget::server(&datacenter(2), &B1.name(), B1.addr());
-                let probe =
-                    federation.server(A1).link().probe_udp(&target, Instant::now() + 9 * SECOND);
-                let measured = probe.await.unwrap();
+                let link = federation.server(A1).link();
+                let probe = || link.probe_udp(&target, Instant::now() + 9 * SECOND);
+                let measured = match probe().await {
+                    // About one in 200 handshakes loses too many packets to end in time.
+                    Err(ConnectError::Timeout { .. }) if loss > 0.0 => probe().await.unwrap(),
+                    first => first.unwrap(),
+                };
                 assert!(expected.contains(&measured.loss_percent.unwrap()), "{measured:?}");
                 assert!((80..90).contains(&measured.rtt.as_millis()), "{measured:?}");
                 assert!(

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use certs::{expiry::ChainCertificate, identity::Identity};
-use tokio::time::{Instant, interval, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, interval, sleep, sleep_until, timeout_at};
 use topology::gateway;
 
 use super::handle::LinkEndpoint;
@@ -89,8 +89,11 @@ impl LinkEndpoint {
         client.transport_config(Arc::new(settings::transport(NetworkProfile::Wan)));
 
         let after = HANDSHAKE_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
-        let connected = timeout(after, self.0.connect_quic(to, client)).await;
+        let handshake_end = Instant::now() + after;
+        let connected = timeout_at(handshake_end, self.0.connect_quic(to, client)).await;
         let quic = connected.unwrap_or(Err(ConnectError::Timeout { addr, after }))?;
+        // Without a confirmation, the test packets still show whether anything passes.
+        let _ = timeout_at(handshake_end, await_confirmation(&quic)).await;
 
         let before = quic.stats();
         let exchanged = self.exchange_echoes(&quic, deadline).await;
@@ -191,5 +194,13 @@ impl LinkEndpoint {
             rtt,
             clock_ahead: time::Duration::microseconds(reply.clock.saturating_sub(own)),
         }
+    }
+}
+
+/// Waits until the peer has completed the handshake too, or the connection has closed. Until then, the peer drops
+/// test packets, so the loss of one handshake packet would count as the loss of many. quinn has no event for this.
+async fn await_confirmation(quic: &quinn::Connection) {
+    while quic.stats().frame_rx.handshake_done == 0 && quic.close_reason().is_none() {
+        sleep(ECHO_INTERVAL).await;
     }
 }

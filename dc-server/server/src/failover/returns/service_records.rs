@@ -165,7 +165,8 @@ impl RecordFacts<'_> {
             return Ok(None);
         }
         let targets = Targets::new(self.view, &plan, &subject);
-        let (candidates, follows_whole_service) = (targets.all()?, targets.follows_whole_service());
+        let candidates = targets.all()?;
+        let follows_whole_service = targets.follows_whole_service();
         Ok(Some(ScopeTargets { scope, plan, candidates, follows_whole_service }))
     }
 

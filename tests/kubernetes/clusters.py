@@ -58,9 +58,10 @@ class Cluster:
         """Installs or upgrades the application."""
         self.www.mkdir(exist_ok=True)
         self.www.chmod(0o777)
+        # After `scale`, kubectl owns the number of replicas, and Helm only takes it back with --force-conflicts.
         shell(
             f"helm --kube-context {self.name} -n {namespace} upgrade --install --create-namespace --reuse-values "
-            f"web {HERE}/web --set datacenter={self.name},directory={self.www},{values}"
+            f"--force-conflicts web {HERE}/web --set datacenter={self.name},directory={self.www},{values}"
         )
         self.kubectl(f"-n {namespace} rollout status deployment/web")
 

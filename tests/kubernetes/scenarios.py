@@ -372,6 +372,17 @@ def usage(process: int) -> tuple[float, float]:
     return int(memory) / 1024, sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK")
 
 
+def is_idle(request: str) -> bool:
+    """Returns whether the controller also sends this request while nothing changes."""
+    return request.endswith("leases") or request.startswith("watch")
+
+
+def controller_has_paused() -> bool:
+    start = len(DC1.controller_requests())
+    time.sleep(3)
+    return all(map(is_idle, DC1.controller_requests()[start:]))
+
+
 def scale() -> str:
     DC1.deploy("replicas=1", namespace="many")
     leader = process_with(DC1.leader())
@@ -380,6 +391,8 @@ def scale() -> str:
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda it: DC1.create_service(f"s{it}", {"selector": "app=web"}, "many"), range(SERVICES)))
     wait_for("the export", lambda: sum(it.startswith("many/") for it in DC1.instances()) == SERVICES, 400, interval=5)
+    # The controller writes to Kubernetes independently of the export, and can finish later.
+    wait_for("the controller's last write", controller_has_paused)
     assert DC1.causeway("/v1/health/service/s0-many?passing")
     checks = DC1.causeway("/v1/health/node/kubernetes-dc1")
     created = len(DC1.controller_requests())
@@ -388,7 +401,7 @@ def scale() -> str:
     memory, total = usage(leader)
     requests = DC1.controller_requests()
     idle = Counter(requests[created:])
-    assert all(it.endswith("leases") or it.startswith("watch") for it in idle), idle
+    assert all(map(is_idle, idle)), idle
     assert DC1.causeway("/v1/health/node/kubernetes-dc1") == checks
     writes = sum(not it.endswith("leases") for it in requests[start:created])
     return (

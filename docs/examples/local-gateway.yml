@@ -1,7 +1,7 @@
 # Two datacenters with one server and one instance of web each, and a gateway for the callers in dc1.
 # See docs/failover/local-gateway.md.
 x-server: &server
-  image: &image causeway:0.6.0
+  image: &image causeway:0.7.0
   environment:
     CAUSEWAY_SHARED_SECRET: ${CAUSEWAY_SHARED_SECRET:?create it with causeway keygen}
     CONSUL_LOCAL_CONFIG: |

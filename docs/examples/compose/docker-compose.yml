@@ -5,7 +5,7 @@
 # No file names an IP address of a container, so containers can return with other addresses.
 
 x-server: &server
-  image: causeway:0.6.0
+  image: causeway:0.7.0
   environment:
     CAUSEWAY_SHARED_SECRET: ${CAUSEWAY_SHARED_SECRET:?create it with causeway keygen}
     # "failover" is the policy for all services.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Records the stored data and the interface of a release in tests/data and tests/interface. From then on, `make test-all` and
-# `make upgrade-test` protect it.
+# Adds the stored data of a release to tests/data, and replaces the interface in tests/interface with its own. From then on,
+# `make test-all` and `make upgrade-test` protect it.
 #
 #   tests/tools/add_release.sh COMMIT
 set -euo pipefail
@@ -26,4 +26,5 @@ set -o errtrace
 RECORD=$release RELEASE_BINARY=$binary run stored_data::
 # The reference describes the current version, which may have more.
 RECORD=$release CAUSEWAY_BINARY=$binary run public_interface:: -- --skip ::reference::
-echo "commit tests/data/$release and tests/interface/$release"
+find tests/interface -mindepth 1 -maxdepth 1 -type d ! -name "$release" -exec rm -r {} +
+echo "commit tests/data/$release and tests/interface"

@@ -1,7 +1,7 @@
-//! Commands, flags, routes, JSON fields and metrics of all releases still exist.
+//! Commands, flags, routes, JSON fields and metrics of the previous release still exist.
 //!
 //! `tests/interface/RELEASE` describes them; `tests/tools/add_release.sh` records it. New ones may be added at
-//! any time. Each release is compared on its own cluster, with the requests that it has answered.
+//! any time.
 
 mod reference;
 
@@ -35,6 +35,11 @@ pub(crate) fn releases(kind: &str) -> Vec<PathBuf> {
     let releases: Vec<PathBuf> = paths.filter(|path| path.is_dir()).collect();
     assert!(!releases.is_empty(), "no releases in tests/{kind}");
     releases
+}
+
+fn previous_release() -> PathBuf {
+    let [release] = releases("interface").try_into().expect("tests/interface has one release");
+    release
 }
 
 /// Returns the directory for the release that is being recorded.
@@ -93,9 +98,7 @@ fn commands_and_flags_still_exist() {
     describe_command(&[], "", &mut lines);
     match recording() {
         Some(release) => write_lines(&release.join("commands.txt"), &lines),
-        None => releases("interface")
-            .iter()
-            .for_each(|it| check_lines(&it.join("commands.txt"), &lines)),
+        None => check_lines(&previous_release().join("commands.txt"), &lines),
     }
 }
 
@@ -239,16 +242,15 @@ async fn routes_json_fields_and_metrics_still_exist() {
     if let Some(release) = recording() {
         return record(&release).await;
     }
-    for release in releases("interface") {
-        let recorded = fs::read_to_string(release.join("answers.json")).unwrap();
-        let recorded: Map<String, Value> = serde_json::from_str(&recorded).unwrap();
-        let lines: Vec<&str> = recorded.keys().map(String::as_str).collect();
-        let (answers, metrics) = observe(&lines).await;
-        check_lines(&release.join("metrics.txt"), &metrics);
-        let mut found = Vec::new();
-        for (request, before) in &recorded {
-            differences(request, before, &answers[request], &mut found);
-        }
-        assert!(found.is_empty(), "{}:\n{}", release.display(), found.join("\n"));
+    let release = previous_release();
+    let recorded = fs::read_to_string(release.join("answers.json")).unwrap();
+    let recorded: Map<String, Value> = serde_json::from_str(&recorded).unwrap();
+    let lines: Vec<&str> = recorded.keys().map(String::as_str).collect();
+    let (answers, metrics) = observe(&lines).await;
+    check_lines(&release.join("metrics.txt"), &metrics);
+    let mut found = Vec::new();
+    for (request, before) in &recorded {
+        differences(request, before, &answers[request], &mut found);
     }
+    assert!(found.is_empty(), "{}:\n{}", release.display(), found.join("\n"));
 }

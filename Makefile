@@ -214,11 +214,11 @@ guides: tested
 	tests/tools/get_envoy.sh
 	tests/guides/follow.py $(TESTED)
 
-# Runs generated requests, configurations and commands with this build, the last two releases and Consul. ONLY selects endpoints.
+# Runs generated requests with this build and with Consul. ONLY selects endpoints.
 compare: tested
 	@tests/tools/install.sh python compare
 	tests/bench/get_peers.sh consul
-	tests/compare/run.sh $(TESTED) --only '$(value ONLY)' $(if $(VERBOSE),--verbose)
+	PYTHONPATH=tests $(TOOLS)/python/bin/python -m compare $(TESTED) --only '$(value ONLY)' $(if $(VERBOSE),--verbose)
 
 # Moves a datacenter from Consul to Causeway and back, and runs Causeway beside Consul, with the commands of docs/start/migration.md
 # and docs/start/beside-consul.md. Compares the importer's copy with Consul on generated histories.

@@ -95,7 +95,7 @@ TRANSACTIONS = {
 }
 
 # An agent of Consul keeps watching the upstreams of a removed proxy, which slows down all later cases.
-AGENT_PROXY = PROXY | {"Upstreams": replace(UPSTREAMS, limit=20, size_max=20)}
+AGENT_PROXY = PROXY | {"Upstreams": replace(UPSTREAMS, limit=20)}
 
 AGENT_SERVICES = {
     "service": {"ID": in_url("web-1"), "Name": name("web"), **SERVICE, "Check": {"TTL": NEVER, "Notes": "a note"}},

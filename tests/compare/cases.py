@@ -1,61 +1,24 @@
 """Generates the cases of an endpoint: sizes, and mistakes in fields and parameters."""
 
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 
 from .endpoints import Endpoint
-from .federation import Federation, Json, encode
+from .federation import Json, encode
 from .fields import Map, Path, Sized, at, label, replaced, usual, walk
 from .outcome import Case
-
-# Sizes are searched up to this multiple of what the documented size of a request permits.
-SEARCH_FACTOR = 4
 
 
 def generate(endpoint: Endpoint) -> list[Case]:
     def case(name: str, body: Json, query: str) -> Case:
         return Case(f"{endpoint.name}, {name}", partial(endpoint.run, body=body, query=query))
 
-    bodies = [*_at_limits(endpoint), *mistakes(endpoint.body), ("no body", b"")]
+    bodies = [*_at_limits(endpoint), *_mistakes(endpoint.body), ("no body", b"")]
     return [
         *(case(name, usual(endpoint.body), query) for name, query in _queries(endpoint)),
         *(case(name, body, _datacenter(endpoint, name)) for name, body in bodies),
     ]
-
-
-def largest(endpoint: Endpoint, release: Federation) -> list[Case]:
-    """Returns a case for each field that a release accepts beyond its documented limit, at the largest size."""
-
-    def is_accepted(path: Path, field: Sized, size: int) -> bool:
-        return endpoint.run(release, replaced(endpoint.body, path, field.make(size)), "").is_accepted
-
-    if not endpoint.run(release, usual(endpoint.body), "").is_accepted:
-        return []
-    found = []
-    for path, field in _sized(endpoint.body):
-        limit = _limit(endpoint, path, field)
-        if limit == field.size_max or not is_accepted(path, field, limit + 1):
-            continue
-        fitting = _fitting(endpoint, path, field, field.size_max or endpoint.len_max)
-        size = _search(partial(is_accepted, path, field), limit + 1, field.size_max or fitting * SEARCH_FACTOR, fitting)
-        name = f"{label(path)} at the largest size of {release.name}"
-        body = replaced(endpoint.body, path, field.make(size))
-        run = partial(endpoint.run, body=body, query=_datacenter(endpoint, name))
-        found.append(Case(f"{endpoint.name}, {name} ({size})", run, release.name))
-    return found
-
-
-def _search(is_accepted: Callable[[int], bool], accepted: int, size_max: int, guess: int) -> int:
-    """Returns the largest size that is accepted. Tries the guess first, and the size right above it."""
-    rejected = size_max + 1
-    while rejected - accepted > 1:
-        size = next((size for size in (guess, guess + 1) if accepted < size < rejected), (accepted + rejected) // 2)
-        if is_accepted(size):
-            accepted = size
-        else:
-            rejected = size
-    return accepted
 
 
 def _sized(body: Json) -> list[tuple[Path, Sized]]:
@@ -87,7 +50,7 @@ def _at_limits(endpoint: Endpoint) -> Iterator[tuple[str, Json]]:
         yield f"{label(path)} at its limit ({size})", replaced(endpoint.body, path, field.make(size))
 
 
-def mistakes(described: Json) -> Iterator[tuple[str, Json]]:
+def _mistakes(described: Json) -> Iterator[tuple[str, Json]]:
     objects = [path for path, part in walk(described) if isinstance(part, dict) and not isinstance(part, Map)]
     for path in objects:
         body = usual(described)

@@ -241,7 +241,7 @@ NOT_COMPARED = re.compile(
     r"/v1/agent/(\w+/deregister|(service/)?maintenance|check/(pass|warn|fail)|join|leave|force-leave|reload)"
     r"|/v1/session/(renew|destroy)|/v1/federation/(failover|accept|drain|return|promote|remove|mesh/rotate-ca)"
     r"|/v1/acl/logout|/v1/operator/(accept|raft|import)"
-    # No release has these.
+    # Consul does not have these.
     r"|/v1/catalog/lease|/v1/snapshot/dry-run"
 )
 

@@ -59,7 +59,6 @@ class Federation:
         self.name = name
         self.binary = binary
         self.directory = directory
-        self.is_release = name not in (CANDIDATE, CONSUL)
         self.net = f"127.{100 + number}"
         self.cluster = Cluster(ComparedSystem(name, binary, directory), directory, self.net, DATACENTERS, servers=1)
         # The records that no case has written, by store and datacenter.

@@ -37,12 +37,10 @@ class Sized:
     make: Callable[[int], Json]
     # The documented limit; `None` if only the size of the request is limited.
     limit: int | None = None
-    # No larger size is tried.
-    size_max: int | None = None
 
 
-def text(usual: str, limit: int | None = None, fill: str = "a", size_max: int | None = None) -> Sized:
-    return Sized(Exact(usual), lambda size: usual.ljust(size, fill), limit, size_max)
+def text(usual: str, limit: int | None = None, fill: str = "a") -> Sized:
+    return Sized(Exact(usual), lambda size: usual.ljust(size, fill), limit)
 
 
 def name(usual: str) -> Sized:
@@ -51,15 +49,15 @@ def name(usual: str) -> Sized:
 
 def in_url(usual: str) -> Sized:
     """An ID that has to fit into the URL that removes its record."""
-    return text(usual, URL_PART_LEN_MAX, size_max=URL_PART_LEN_MAX)
+    return text(usual, URL_PART_LEN_MAX)
 
 
 def encoded(usual: bytes) -> Sized:
     return Sized(Exact(base64.b64encode(usual).decode()), lambda size: base64.b64encode(b"x" * size).decode())
 
 
-def items(first: Json, further: Callable[[int], Json], limit: int | None, size_max: int | None = None) -> Sized:
-    return Sized([first], lambda size: [usual(first), *map(further, range(1, size))], limit, size_max)
+def items(first: Json, further: Callable[[int], Json], limit: int | None) -> Sized:
+    return Sized([first], lambda size: [usual(first), *map(further, range(1, size))], limit)
 
 
 def records(first: Json, further: Callable[[int], Json], count: int = RECORDS_MAX) -> Sized:
@@ -81,7 +79,7 @@ def opaque() -> Map:
     def nested(depth: int) -> Json:
         return {"a": nested(depth - 1)} if depth > 1 else 1
 
-    return Map(text="b", list=["c", "d"], nested=Sized(1, nested, DEPTH_MAX - 1, size_max=200))
+    return Map(text="b", list=["c", "d"], nested=Sized(1, nested, DEPTH_MAX - 1))
 
 
 def usual(described: Json) -> Json:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from harness.clients import Reply
 
-from .federation import CANDIDATE, CONSUL, Federation, Json
+from .federation import Federation, Json
 
 # These differ between two runs of the same system.
 VOLATILE = {
@@ -21,7 +21,7 @@ TEXT_LEN_MAX = 200
 
 @dataclass(frozen=True)
 class Outcome:
-    # An HTTP status, the response code of DNS, the verdict on a configuration, or the exit code of a command.
+    # An HTTP status, or the response code of DNS.
     status: int | str
     answer: Json
     data: Json = None
@@ -30,34 +30,24 @@ class Outcome:
 
     @property
     def is_accepted(self) -> bool:
-        """Every exit code of a command that the version knows is a result on which scripts depend."""
-        return self.status in (200, "NOERROR", "valid", "started") or str(self.status).startswith("exit ")
+        return self.status in (200, "NOERROR")
 
 
 @dataclass(frozen=True)
 class Case:
     name: str
     run: Callable[[Federation], Outcome]
-    # Set if only this release is compared.
-    release: str | None = None
-    has_consul: bool = True
-
-    def applies_to(self, system: str) -> bool:
-        if system == CONSUL and not self.has_consul:
-            return False
-        return self.release is None or system in (CANDIDATE, self.release)
 
 
 @dataclass(frozen=True)
 class Difference:
-    system: str
     case: str
-    # `status 200 -> 400`, or the path of a field; the other system comes first.
+    # `status 200 -> 400`, or the path of a field; Consul comes first.
     what: str
     detail: str
 
     def __str__(self) -> str:
-        return f"{self.system}: {self.case}: {self.what} ({self.detail})"
+        return f"{self.case}: {self.what} ({self.detail})"
 
 
 def of_reply(federation: Federation, reply: Reply, data: Json = None) -> Outcome:
@@ -81,15 +71,15 @@ def normalized(value: Json, net: str) -> Json:
     return UUID.sub("<uuid>", value).replace(f"{net}.", "<net>.")
 
 
-def differences(system: str, case: str, theirs: Outcome, ours: Outcome) -> Iterator[Difference]:
+def differences(case: str, theirs: Outcome, ours: Outcome) -> Iterator[Difference]:
     if theirs.status != ours.status:
-        yield Difference(system, case, f"status {theirs.status} -> {ours.status}", ours.error or theirs.error)
+        yield Difference(case, f"status {theirs.status} -> {ours.status}", ours.error or theirs.error)
     if theirs.is_accepted == ours.is_accepted:
         changed = {
             **dict(_changes("answer", theirs.answer, ours.answer)),
             **dict(_changes("data", theirs.data, ours.data)),
         }
-        yield from (Difference(system, case, path, detail) for path, detail in changed.items())
+        yield from (Difference(case, path, detail) for path, detail in changed.items())
 
 
 def _changes(path: str, theirs: Json, ours: Json) -> Iterator[tuple[str, str]]:

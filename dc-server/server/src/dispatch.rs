@@ -330,7 +330,11 @@ impl Dispatcher {
 
     fn decide(&self, request: &RpcRequest, origin: Origin, context: RouteContext) -> Route {
         let names = &self.context;
-        let primary = request.operation.is_for_primary().then(|| names.primary.current().dc);
+        let primary = match &request.dc {
+            _ if !request.operation.is_for_primary() => None,
+            Some(dc) if origin == Origin::Agent && !names.shares_primary_with(dc) => None,
+            _ => Some(names.primary.current().dc),
+        };
         route::decide(request, origin, &names.home, primary.as_ref(), context)
     }
 

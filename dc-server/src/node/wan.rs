@@ -11,7 +11,7 @@ use lan_agent::{
 use raft::Raft;
 use server::{
     cluster::{id::ClusterId, rebuild::task::RebuildTask},
-    context::primary::PromotionRequest,
+    context::primary::{PRIMARY_TAG, PromotionRequest},
     dispatch::server_agent::ServerAgent,
     failover::{
         drain::task::DrainCoordinator, reports::readiness::task::watch_readiness,
@@ -20,7 +20,7 @@ use server::{
     federation::{
         lost_members,
         mirror::{self, MIRRORS_TAG, Mirrors, policy::StalenessLimits, task::MirrorPuller},
-        primary::{PRIMARY_TAG, task::PromotionTask},
+        primary::task::PromotionTask,
         removal::RemovalStore,
         roster::WanRoster,
     },

@@ -20,6 +20,9 @@ use topology::{Datacenter, Primary};
 
 use super::{Context, retry::RetryReason};
 
+/// The tag in the WAN pool with the `primary_datacenter` of a server.
+pub const PRIMARY_TAG: &str = "primary";
+
 /// How often the state is checked for a promotion. Few tasks and requests wait for one.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -105,6 +108,21 @@ impl PrimaryHandle {
 }
 
 impl Context {
+    /// Tells whether a write in the primary of this datacenter reaches another datacenter. It does not if that one is
+    /// unknown, or configured with another primary. A promotion overrides the configuration everywhere.
+    pub(crate) fn shares_primary_with(&self, other: &Datacenter) -> bool {
+        let Primary { epoch, dc: primary } = self.primary.current();
+        if *other == self.home || *other == primary {
+            return true;
+        }
+        let Some(federation) = &self.federation else { return false };
+        let members = federation.members();
+        let mut servers = members.iter().map(|member| &member.profile).filter(|it| it.dc == *other);
+        servers.any(|server| {
+            epoch > 0 || server.tags.get(PRIMARY_TAG).is_some_and(|dc| dc == primary.as_str())
+        })
+    }
+
     /// Returns the primary datacenter, and the time of the latest change of intentions that this one has copied.
     pub(crate) fn copied_intentions(&self) -> Option<(Datacenter, u64)> {
         let primary = Some(self.primary.current().dc).filter(|dc| *dc != self.home)?;

@@ -15,8 +15,9 @@
 //! has to retry. This prevents loops between servers that take each other for the leader. For the
 //! same reason, a request that took a detour does not take another one.
 //!
-//! Writes that belong in the primary datacenter are sent there, whichever datacenter the request
-//! names, and only once: datacenters that take each other for the primary reject them.
+//! Writes that belong in the primary datacenter are sent there, and only once: datacenters that take
+//! each other for the primary reject them. A write that names a datacenter with another primary is sent
+//! to the named datacenter instead.
 
 use std::time::Duration;
 
@@ -83,7 +84,7 @@ pub enum Route {
 }
 
 /// Decides the route of a request at a server of the datacenter `home`. `primary` is the primary
-/// datacenter, or `None` if the operation does not belong there.
+/// datacenter, or `None` if the request does not belong there.
 pub fn decide(
     request: &RpcRequest,
     origin: Origin,

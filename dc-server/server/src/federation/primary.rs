@@ -21,9 +21,6 @@ pub mod task;
 use topology::{Datacenter, Primary};
 use wan_federation::{DatacenterHealth, Degradation};
 
-/// The tag in the WAN pool with the primary datacenter in a server's configuration.
-pub const PRIMARY_TAG: &str = "primary";
-
 /// Why a datacenter is not promoted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PromotionError {

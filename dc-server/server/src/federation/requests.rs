@@ -31,7 +31,6 @@ use wan_federation::{
 use super::{
     diagnosis,
     mirror::{MIRRORS_TAG, Mirrors},
-    primary::PRIMARY_TAG,
     removal::RemovalStore,
     status::{LocalServerInfo, overview, sync_failures},
     timeline::MergedTimeline,
@@ -39,6 +38,7 @@ use super::{
 };
 use crate::{
     cluster::autopilot::health::AutopilotHandle,
+    context::primary::PRIMARY_TAG,
     context::{
         Context,
         access::{HIDDEN, PermittedAnswer, sees_all_services},

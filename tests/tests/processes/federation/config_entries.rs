@@ -205,3 +205,20 @@ async fn rebuilt_primary_restores_config_entries_from_other_datacenters() {
         wait_everywhere(&cluster, &all, &path(name), timeout).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_common_primary_a_write_goes_to_the_datacenter_that_it_names() {
+    let specs = ["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 });
+    let cluster = Cluster::start(&specs).await;
+    let client = cluster.agents[0].client();
+    put_text(&client, "/v1/config", resolver("1s")).await;
+
+    put_text(&client, "/v1/config?dc=dc2", resolver("2s")).await;
+    wait_everywhere(&cluster, &[1], WEB, Some("2s")).await;
+    client.delete(&format!("{WEB}?dc=dc2")).await.unwrap().ok().unwrap();
+    wait_everywhere(&cluster, &[1], WEB, None).await;
+    let misspelled = client.put("/v1/config?dc=cd2", resolver("3s")).await.unwrap();
+    assert!(misspelled.text().contains("No path to datacenter"), "{}", misspelled.text());
+
+    assert_eq!(client.json(WEB).await.unwrap()["ConnectTimeout"], "1s");
+}

@@ -92,7 +92,7 @@ fn management_token(
 
 /// Reads and deletes the file. Fails if it does not contain the expected index, and with `refusal` if there is none.
 async fn use_reset_file(path: &Path, expected: u64, refusal: RpcError) -> Result<(), RpcError> {
-    let text = match fs::read(path).await.map(text::decode) {
+    let text = match fs::read(path).await.map(text::decode_lossy) {
         Ok(text) => text,
         Err(error) => {
             if error.kind() != io::ErrorKind::NotFound {

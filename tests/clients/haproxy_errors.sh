@@ -17,7 +17,7 @@ run() { # NAME COMMAND...
 
 for n in 1 2; do
   start "dc$n" "$net.$n" "dc$n" -server -bootstrap-expect 1 -retry-join-wan "$net.1" \
-    -hcl 'failover { on_errors = "move" }' -hcl 'service { name = "api", port = 8080 }'
+    -hcl 'failover { min_healthy = 1, on_errors = "move" }' -hcl 'service { name = "api", port = 8080 }'
 done
 await "dc1 knows api" curl -fsS "http://$net.1:8500/v1/federation/serves/api"
 

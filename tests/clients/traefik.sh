@@ -12,7 +12,7 @@ programs="curl traefik"
 source tests/clients/common.sh
 
 # Last byte of the addresses in datacenter N: the server has N, the client agent and its instances 10+N.
-echo 'failover { hold_down = "1s" }' >"$work/server.hcl"
+echo 'failover { min_healthy = 1, hold_down = "1s" }' >"$work/server.hcl"
 echo 'http_config { catalog_failover = true }' >"$work/client.hcl"
 for n in 1 2; do
   start "dc$n-s" "$net.$n" "dc$n" -server -bootstrap-expect 1 -config-file "$work/server.hcl" -retry-join-wan "$net.1"

@@ -25,7 +25,11 @@ use server::{
     },
     federation::mirror::policy::StalenessLimits,
 };
-use topology::{Datacenter, gateway::GATEWAYS_MAX, member::LABEL_LEN_MAX};
+use topology::{
+    Datacenter,
+    gateway::GATEWAYS_MAX,
+    member::{LABEL_LEN_MAX, NodeRole},
+};
 use wan_federation::{health::DETECTION_TIME, pool::gateway_directory};
 
 use crate::config::{
@@ -171,7 +175,7 @@ impl ConfigBuilder<'_> {
         prefixes
     }
 
-    /// Returns when the loss of datacenters is practised; `None` if the block is missing.
+    /// Returns when the loss of datacenters is practised; `None` unless the block asks for it.
     pub(super) fn practice(&mut self) -> Option<PracticeSchedule> {
         let windows = self.each("practice.windows", PracticeWindow::parse, WINDOW_FORMAT);
         let excluded = self.each("practice.exclude", parse_date, "dates such as \"2026-12-24\"");
@@ -185,7 +189,8 @@ impl ConfigBuilder<'_> {
         if let Err(reason) = check_expiry(Some(schedule.lasts)) {
             self.add_rule_violation(format!("practice.for: {reason}"));
         }
-        self.has_settings("practice.").then_some(schedule)
+        let remedy = "to practise each week, add interval = \"168h\"";
+        self.is_requested("practice", &["interval", "windows"], remedy).then_some(schedule)
     }
 
     /// Returns `None` unless they are enabled.
@@ -223,7 +228,7 @@ impl ConfigBuilder<'_> {
         values
     }
 
-    /// Returns the default failover policy; `None` if the block is missing.
+    /// Returns the default failover policy; `None` unless the block asks for it.
     pub(super) fn failover(&mut self) -> Option<FailoverPolicy> {
         let policy = FailoverPolicy {
             min_healthy: self.min_healthy(),
@@ -240,7 +245,26 @@ impl ConfigBuilder<'_> {
             on_errors: self.one_of("failover.on_errors", ErrorResponse::ALL, ErrorResponse::as_str),
             max_failing: self.percentage("failover.max_failing"),
         };
-        self.has_settings("failover.").then_some(policy)
+        let keys = ["datacenters", "nearest", "min_healthy", "weights"];
+        let remedy = "to fail all services over to all datacenters, add min_healthy = 1";
+        self.is_requested("failover", &keys, remedy).then_some(policy)
+    }
+
+    /// Tells whether one of `keys` turns a block on. Its other keys only tune it, so a server rejects them alone: a
+    /// limit must not start what it limits, and ignoring the block would hide that nothing runs.
+    fn is_requested(&mut self, block: &str, keys: &[&str], remedy: &str) -> bool {
+        let is_requested = keys.iter().any(|key| match self.value(&format!("{block}.{key}")) {
+            Some(SettingValue::TextList(items)) => !items.is_empty(),
+            value => value.is_some(),
+        });
+        if !is_requested && self.role == NodeRole::Server && self.has_settings(&format!("{block}."))
+        {
+            self.add_rule_violation(format!(
+                "the block {block} has no effect without one of {}: {remedy}; otherwise remove the block",
+                keys.join(", ")
+            ));
+        }
+        is_requested
     }
 
     fn failover_mode(&mut self) -> FailoverMode {

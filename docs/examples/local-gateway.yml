@@ -18,7 +18,7 @@ services:
   # Other containers call gateway:8080, and programs on this machine 127.0.0.1:8080. Add a -tcp for each service.
   gateway:
     image: *image
-    command: connect ingress -service=local-gateway -tcp=web:8080
+    command: connect ingress -service=local-gateway -tcp=web:0.0.0.0:8080
     environment:
       CONSUL_HTTP_ADDR: dc1:8500 # With ACLs, add CONSUL_HTTP_TOKEN.
     ports: ["127.0.0.1:8080:8080"]

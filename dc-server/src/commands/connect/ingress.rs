@@ -1,5 +1,7 @@
 //! `causeway connect ingress`: an ingress gateway.
 
+use std::net::Ipv4Addr;
+
 use anyhow::{Context, bail};
 use api::intention::WILDCARD;
 use cli::{
@@ -12,7 +14,7 @@ use proxy::{
     ingress::{IngressConfig, IngressPorts},
 };
 
-use super::{GATEWAY_MODE, gateway_mode, named_ports, socket_addr};
+use super::{GATEWAY_MODE, gateway_mode, named_ports, socket_addr_or};
 
 pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
     name: "connect ingress",
@@ -20,21 +22,23 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
     help: "Runs an ingress gateway: it forwards HTTP requests or TCP connections to healthy\n\
            instances, with the same failover as lookups. It uses mutual TLS for services in\n\
            the mesh, whose intentions must allow it.\n\n\
-           All services, by host names such as web.service.consul:\n\n    \
+           All services that intentions allow, by host names such as web.service.consul:\n\n    \
            $ % connect ingress -listen=:8080\n\n\
-           Only two services:\n\n    \
-           $ % connect ingress -listen=:8080 -route=shop.example.com=web -tcp=db:5432\n\n\
+           Only one service, for other machines, too:\n\n    \
+           $ % connect ingress -listen=0.0.0.0:8080 -route=shop.example.com=web\n\n\
+           A database for the programs of this machine:\n\n    \
+           $ % connect ingress -tcp=db:5432\n\n\
            Without -listen and -tcp, it follows the ingress-gateway entry with its name.",
     flags: || [FLAGS(), super::FLAGS()].concat(),
     ..CliCommand::for_agent(|call| super::run(call, role(call.args)?))
 };
 
 const FLAGS: fn() -> Vec<Flag> = cli::flags! {
-    "listen=address:port" => "Address for HTTP/1.1 and HTTP/2.",
+    "listen=address:port" => "Address for HTTP/1.1 and HTTP/2. :port listens on 127.0.0.1.",
     "route=host=service" =>
         "Service for a host name, which may be * or start with *. Other services are then not exposed. Can be repeated.",
     "tcp=service:port" =>
-        "Forward TCP connections at a port of all addresses, or at service:IP:port. Can be repeated.",
+        "Forward TCP connections at a port of 127.0.0.1, or at service:IP:port. Can be repeated.",
     "address=ip" => "IP address for the ports of the entry. The default is 0.0.0.0.",
     "domain=domain" => "Domain of the host names of services. The default is consul.",
     "service=name" => "Identity of the gateway. The default is ingress-gateway.",
@@ -45,10 +49,10 @@ const FLAGS: fn() -> Vec<Flag> = cli::flags! {
 
 pub(super) fn role(args: &ParsedArgs) -> anyhow::Result<Role> {
     let service = args.text("service").unwrap_or("ingress-gateway");
-    let tcp = named_ports(args, "tcp", "")?.into_iter();
+    let tcp = named_ports(args, "tcp")?.into_iter();
     let mut ports: IngressPorts =
         tcp.map(|(service, addr)| (addr, IngressPort::Tcp(service.to_owned()))).collect();
-    if let Some(addr) = socket_addr(args, "listen")? {
+    if let Some(addr) = socket_addr_or(args, "listen", Ipv4Addr::LOCALHOST)? {
         if ports.insert(addr, IngressPort::Http(host_routes(args)?)).is_some() {
             bail!("-listen: {addr} is also used by -tcp");
         }

@@ -75,7 +75,7 @@ fn fixed(args: &ParsedArgs, service: &str) -> anyhow::Result<SidecarConfig> {
         (None, None) => None,
         _ => bail!("-listen and -service-addr must be used together"),
     };
-    let upstreams = named_ports(args, "upstream", "127.0.0.1")?.into_iter();
+    let upstreams = named_ports(args, "upstream")?.into_iter();
     let upstreams: Vec<_> =
         upstreams.map(|(name, addr)| UpstreamListener::new(name, addr)).collect();
     if public.is_none() && upstreams.is_empty() {

@@ -74,3 +74,11 @@ fn invalid_flags_are_rejected_with_a_reason() {
         assert!(error.contains(expected), "{line}: {error}");
     }
 }
+
+#[test]
+fn ports_of_the_gateway_are_on_loopback_unless_they_have_an_address() {
+    let line = "ingress -listen=:1 -tcp=a:2 -tcp=b::3 -tcp=c:0.0.0.0:4";
+    let Role::Ingress(config) = role(line, [None, None]).unwrap() else { panic!("no gateway") };
+    let addresses: Vec<_> = config.ports.keys().map(ToString::to_string).collect();
+    assert_eq!(addresses, ["0.0.0.0:4", "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
+}

@@ -127,6 +127,11 @@ impl HostRoutes {
             .or_else(|| configured(WILDCARD))
     }
 
+    /// Tells whether a service is listed, and not only covered by `*`.
+    pub fn names(&self, service: &str) -> bool {
+        self.by_dns_name.iter().chain(self.hosts.values()).any(|name| name == service)
+    }
+
     /// Returns the changes of the messages of a service.
     pub fn headers_of(&self, service: &str) -> Option<&HeaderChanges> {
         self.headers.get(service).or_else(|| self.headers.get(WILDCARD))

@@ -14,7 +14,7 @@ use api::{
 use topology::Datacenter;
 
 use crate::{
-    intentions::Rules,
+    intentions::{PlainAccess, Rules},
     query::AgentApi,
     source::{HealthRead, Read, Reply},
     watch::{Watched, any_changed},
@@ -150,8 +150,13 @@ impl InstanceQuery {
 
     /// Follows the instances in the mesh, or the plain ones of a service that is not in the mesh. A
     /// service that has been in the mesh never gets plain connections, which no intention would check, and
-    /// neither does one that an intention denies to `source`.
-    pub fn watch_mesh_or_plain(&self, agent: &AgentApi, source: &str) -> Instances {
+    /// neither does one that `access` denies to `source`.
+    pub fn watch_mesh_or_plain(
+        &self,
+        agent: &AgentApi,
+        source: &str,
+        access: PlainAccess,
+    ) -> Instances {
         let source = source.to_owned();
         let mut mesh = self.watch(agent);
         let direct = Self { gateway_mode: GatewayMode::None, ..self.clone() };
@@ -162,8 +167,8 @@ impl InstanceQuery {
         Watched::computed(|publisher| async move {
             let mut plain = None;
             while mesh.latest().await.is_empty() && whole.latest().await.is_empty() {
-                let plain =
-                    plain.get_or_insert_with(|| plain_query.watch_unrestricted(&agent, &source));
+                let plain = plain
+                    .get_or_insert_with(|| plain_query.watch_permitted(&agent, &source, access));
                 if let Some(instances) = plain.observe() {
                     publisher.set_if_different(instances.to_vec());
                 }
@@ -177,8 +182,8 @@ impl InstanceQuery {
         })
     }
 
-    /// Leaves out the instances of services whose intentions restrict a source, or are not known yet.
-    fn watch_unrestricted(&self, agent: &AgentApi, source: &str) -> Instances {
+    /// Leaves out the instances of services whose intentions deny a source, or are not known yet.
+    fn watch_permitted(&self, agent: &AgentApi, source: &str, access: PlainAccess) -> Instances {
         let mut all = self.watch(agent);
         let agent = agent.clone();
         let source = source.to_owned();
@@ -195,7 +200,7 @@ impl InstanceQuery {
                 // The first requests wait for the intentions.
                 if instances.is_empty() || !known.is_empty() {
                     instances.retain(|it| {
-                        known.get(&it.service).is_some_and(|it| !it.restricts(&source))
+                        known.get(&it.service).is_some_and(|rules| access.permits(rules, &source))
                     });
                     publisher.set_if_different(instances);
                 } else if publisher.is_set() {

@@ -27,6 +27,24 @@ pub struct Rules {
     pub is_locked_out: bool,
 }
 
+/// When a gateway may connect to a service outside of the mesh, which cannot check intentions itself.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PlainAccess {
+    /// The operator has named the service, so the default policy does not apply.
+    UnlessDenied,
+    /// An intention or the default policy must allow it.
+    IfAllowed,
+}
+
+impl PlainAccess {
+    pub fn permits(self, rules: &Rules, source: &str) -> bool {
+        match self {
+            Self::UnlessDenied => !rules.restricts(source),
+            Self::IfAllowed => rules.allows(source),
+        }
+    }
+}
+
 impl Rules {
     pub fn watch(agent: &AgentApi, destination: &str) -> Watched<Self> {
         let query = Read::Intentions(destination.to_owned());

@@ -18,6 +18,7 @@ use api::{
 use discovery::{
     chain::{Chain, ChainQuery, subset_names},
     instance::{InstanceKind, InstanceQuery},
+    intentions::PlainAccess,
     routing::{Endpoints, Routing},
     watch::{Publisher, Watched},
 };
@@ -40,8 +41,17 @@ pub(crate) struct UpstreamPlan {
     /// `None`: as in the chain, like the next one.
     pub(crate) gateway_mode: Option<GatewayMode>,
     pub(crate) connect_timeout: Option<Duration>,
-    /// Whether services that are not in the mesh get plain connections.
-    pub(crate) allows_plain: bool,
+    pub(crate) reach: Reach,
+}
+
+/// The services that an upstream may lead to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reach {
+    Mesh,
+    /// The services of the mesh whose protocol is HTTP: what `*` means in an ingress entry.
+    HttpInMesh,
+    /// Services outside of the mesh get plain connections.
+    MeshOrPlain(PlainAccess),
 }
 
 pub(crate) struct ChainUpstream {
@@ -177,17 +187,17 @@ fn target_upstream(
     plan: &UpstreamPlan,
     lookups: Watched<TargetLookup>,
 ) -> Arc<HttpUpstream> {
+    let reach = plan.reach;
     let endpoints = {
         let source = source.clone();
-        let allows_plain = plan.allows_plain;
-        lookups.clone().switch(move |lookup| watch_endpoints(&source, lookup, allows_plain))
+        lookups.clone().switch(move |lookup| watch_endpoints(&source, lookup, reach))
     };
     let mut upstream = source.upstream(&plan.chain.service, endpoints.clone());
 
     let source = source.clone();
-    upstream
-        .pool
-        .set_standby(move || watch_standby(source.clone(), lookups.clone(), endpoints.clone()));
+    upstream.pool.set_standby(move || {
+        watch_standby(source.clone(), lookups.clone(), endpoints.clone(), reach)
+    });
     HttpUpstream::new(upstream)
 }
 
@@ -196,27 +206,25 @@ fn watch_standby(
     source: Arc<Source>,
     lookups: Watched<TargetLookup>,
     current: Watched<Endpoints>,
+    reach: Reach,
 ) -> Watched<Endpoints> {
     let is_plain =
         current.map(|endpoints| endpoints.keys().any(|it| it.kind == InstanceKind::Plain));
     is_plain.switch(move |&is_plain| {
+        let reach = if is_plain { reach } else { Reach::Mesh };
         let source = source.clone();
         lookups.clone().switch(move |(query, routing)| match query.standby() {
-            Some(standby) => watch_endpoints(&source, &(standby, routing.clone()), is_plain),
+            Some(standby) => watch_endpoints(&source, &(standby, routing.clone()), reach),
             None => Watched::fixed(Endpoints::new()),
         })
     })
 }
 
-fn watch_endpoints(
-    source: &Source,
-    lookup: &TargetLookup,
-    allows_plain: bool,
-) -> Watched<Endpoints> {
+fn watch_endpoints(source: &Source, lookup: &TargetLookup, reach: Reach) -> Watched<Endpoints> {
     let (query, routing) = lookup;
     let agent = &source.context.agent;
-    if allows_plain {
-        let instances = query.watch_mesh_or_plain(agent, &source.reporter.service);
+    if let Reach::MeshOrPlain(access) = reach {
+        let instances = query.watch_mesh_or_plain(agent, &source.reporter.service, access);
         source.request_certificate(routing.clone().watch(agent, instances))
     } else {
         routing.clone().watch(agent, query.watch(agent))

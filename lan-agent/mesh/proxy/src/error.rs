@@ -25,6 +25,8 @@ pub(crate) enum ConnectionError {
     NoInstance,
     #[error("the agent has not listed the instances of the service yet")]
     NotLoaded,
+    #[error("* only covers services whose protocol is HTTP: set the protocol, or name the service")]
+    NotExposed,
     #[error("no response within {0:?}")]
     Timeout(Duration),
     #[error("{0}")]
@@ -59,7 +61,7 @@ impl ConnectionError {
     /// Returns the label in metrics.
     pub(crate) fn reason(&self) -> &'static str {
         match self {
-            Self::NoInstance | Self::NotLoaded => "no_instance",
+            Self::NoInstance | Self::NotLoaded | Self::NotExposed => "no_instance",
             Self::Timeout(_) => "timeout",
             Self::Connect(_) => "connect",
             Self::Certificate(_) => "certificate",

@@ -27,7 +27,7 @@ use hyper::{
 
 use crate::{
     access_log::AccessRecord,
-    chain_upstream::ChainUpstream,
+    chain_upstream::{ChainUpstream, Reach},
     error::ConnectionError,
     http_body::{StreamTimer, TimedBody},
     http_exchange::{AwaitedResponse, HttpUpstream, RequestLease},
@@ -56,6 +56,9 @@ pub(crate) async fn send(
 ) -> Result<(Response<Incoming>, RequestLease, Arc<StreamTimer>), ConnectionError> {
     let (mut head, body) = request.into_parts();
     let targets = upstream.targets().await;
+    if upstream.plan.reach == Reach::HttpInMesh && !targets.chain.protocol.is_http() {
+        return Err(ConnectionError::NotExposed);
+    }
     let matches = |it: &&Route| it.definition.matcher.http.matches(&Head(&head, origin.authority));
     let route = targets.chain.routes.iter().find(matches).or(targets.chain.routes.last());
     let route = route.ok_or(ConnectionError::NoInstance)?;

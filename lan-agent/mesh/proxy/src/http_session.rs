@@ -255,6 +255,7 @@ impl Rejection {
             ConnectionError::NoInstance | ConnectionError::NotLoaded => {
                 (StatusCode::SERVICE_UNAVAILABLE, "no healthy instance")
             }
+            ConnectionError::NotExposed => (StatusCode::NOT_FOUND, "no route"),
             ConnectionError::Timeout(_) => (StatusCode::GATEWAY_TIMEOUT, "no instance responds"),
             ConnectionError::Connect(_)
             | ConnectionError::Certificate(_)

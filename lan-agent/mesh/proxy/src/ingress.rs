@@ -2,7 +2,8 @@
 //! connections or HTTP requests.
 //!
 //! Services in the mesh see the identity of the gateway, and their intentions apply to it. Other
-//! services get plain connections. A gateway with only fixed TCP ports needs no certificate for them.
+//! services get plain connections if the operator has named them, or if a fixed port offers all services
+//! and the intentions allow it. A gateway with only fixed TCP ports needs no certificate for them.
 
 use std::{
     collections::BTreeMap,
@@ -13,21 +14,21 @@ use std::{
 
 use api::{
     config_entry::INGRESS_GATEWAY, gateway_mode::GatewayMode, http_route::HeaderChanges,
-    intention::WILDCARD, protocol::Protocol,
+    protocol::Protocol,
 };
 use discovery::{
     chain::ChainQuery,
     ingress_ports::{self, IngressListener, IngressPort, Target},
+    intentions::PlainAccess,
     records::watch_entry,
     registrar::OwnService,
     upstream::UpstreamOptions,
     watch::Watched,
 };
 use hyper::{StatusCode, http::uri::Authority};
-use tracing::warn;
 
 use crate::{
-    chain_upstream::{ChainUpstream, UpstreamPlan},
+    chain_upstream::{ChainUpstream, Reach, UpstreamPlan},
     context::Context,
     error::ProxyError,
     frontend::Frontend,
@@ -38,6 +39,9 @@ use crate::{
     source::Source,
     usage::Reporter,
 };
+
+/// For the services that a port or a route names.
+const NAMED_REACH: Reach = Reach::MeshOrPlain(PlainAccess::UnlessDenied);
 
 pub type IngressPorts = BTreeMap<SocketAddr, IngressPort>;
 
@@ -62,6 +66,8 @@ struct Ingress {
     ports: Watched<BTreeMap<SocketAddr, IngressListener>>,
     domain: String,
     gateway_mode: Option<GatewayMode>,
+    /// For the services that no route names.
+    wildcard_reach: Reach,
     http_upstreams: PoolCache<UpstreamPlan, ChainUpstream>,
 }
 
@@ -75,13 +81,15 @@ pub(crate) async fn run(
     let IngressConfig { service, ports, entry_ip, domain, register_as, gateway_mode } = config;
     let proxy = register_as.clone().unwrap_or_else(|| context.unique_id(&service));
     let source = load_source(context, Reporter { proxy, service: service.clone() }, &ports).await;
+    let wildcard_reach = if ports.is_empty() {
+        Reach::HttpInMesh
+    } else {
+        Reach::MeshOrPlain(PlainAccess::IfAllowed)
+    };
     let mut ports = if ports.is_empty() {
         watch_entry(&context.agent, INGRESS_GATEWAY, &service).map(move |entry| {
-            let ports = ingress_ports::from_entry(entry);
-            if ports.values().any(|listener| listener.upstreams.contains_key(WILDCARD)) {
-                warn!("the service * also exposes services outside of the mesh: name the services instead, or use Envoy");
-            }
-            ports.into_iter().map(|(port, served)| ((entry_ip, port).into(), served)).collect()
+            let ports = ingress_ports::from_entry(entry).into_iter();
+            ports.map(|(port, served)| ((entry_ip, port).into(), served)).collect()
         })
     } else {
         let plain = |served| IngressListener { served, tls: None, upstreams: BTreeMap::new() };
@@ -92,6 +100,7 @@ pub(crate) async fn run(
         ports: ports.clone(),
         domain,
         gateway_mode,
+        wildcard_reach,
         http_upstreams: PoolCache::new(),
     });
     let mut defaults = ingress.source.defaults.clone();
@@ -106,8 +115,8 @@ pub(crate) async fn run(
                 handler(Arc::new(IngressHttpPort(ingress.clone(), addr)), http_session::serve)
             }
             IngressPort::Tcp(service) => {
-                let plan = ingress
-                    .plan(Target { service: service.clone(), dc: None }, Some(Protocol::Tcp));
+                let target = Target { service: service.clone(), dc: None };
+                let plan = ingress.plan(target, Some(Protocol::Tcp), NAMED_REACH);
                 let upstream = tcp_upstreams.entry(plan).or_insert_with_key(|plan| {
                     former
                         .remove(plan)
@@ -152,14 +161,19 @@ async fn load_source(
 }
 
 impl Ingress {
-    fn plan(&self, Target { service, dc }: Target, protocol: Option<Protocol>) -> UpstreamPlan {
+    fn plan(
+        &self,
+        Target { service, dc }: Target,
+        protocol: Option<Protocol>,
+        reach: Reach,
+    ) -> UpstreamPlan {
         let defaults = self.source.defaults.current().unwrap_or_default();
         let settings = defaults.upstream(&service, &UpstreamOptions::default(), None);
         UpstreamPlan {
             gateway_mode: self.gateway_mode.or(settings.gateway_mode),
             connect_timeout: settings.connect_timeout,
             chain: ChainQuery { service, dc, protocol },
-            allows_plain: true,
+            reach,
         }
     }
 }
@@ -191,7 +205,9 @@ impl HttpPort for IngressHttpPort {
         if ports.get(addr).is_some_and(|listener| listener.tls.is_some()) {
             changes.request_headers.set.insert("x-forwarded-proto".into(), "https".into());
         }
-        let plan = ingress.plan(target, None);
+        let reach =
+            if routes.names(&target.service) { NAMED_REACH } else { ingress.wildcard_reach };
+        let plan = ingress.plan(target, None, reach);
         let upstream =
             ingress.http_upstreams.get(&plan, || ChainUpstream::new(&ingress.source, plan.clone()));
         let too_many =

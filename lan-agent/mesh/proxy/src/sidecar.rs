@@ -32,7 +32,7 @@ use tracing::warn;
 
 use self::plan::{PublicListener, SidecarPlan};
 use crate::{
-    chain_upstream::{ChainUpstream, UpstreamPlan},
+    chain_upstream::{ChainUpstream, Reach, UpstreamPlan},
     context::Context,
     error::ProxyError,
     exposed::ExposedPort,
@@ -145,7 +145,7 @@ impl Sidecar {
                 chain: ChainQuery { service: name, dc, protocol: settings.protocol },
                 gateway_mode: settings.gateway_mode.or(global_mode),
                 connect_timeout: settings.connect_timeout,
-                allows_plain: false,
+                reach: Reach::Mesh,
             };
             let create = |(plan, is_query): &(UpstreamPlan, bool)| {
                 if *is_query {

@@ -261,6 +261,45 @@ async fn ingress_routes_by_host_to_services_inside_and_outside_the_mesh() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wildcard_does_not_expose_services_past_a_default_of_deny() {
+    let mut cluster = Cluster::plan(&crate::dc1(1, 0));
+    cluster.agents[0].configure(json!({ "default_intention_policy": "deny" }));
+    cluster.launch().await;
+    let agent = &cluster.agents[0];
+    let mut services = Vec::new();
+    for (name, port, protocol) in
+        [("admin", 7000, "http"), ("web", 7002, "http"), ("db", 7004, "tcp")]
+    {
+        services.push(http_service(at(agent, port), name).await);
+        let defaults = json!({ "Kind": "service-defaults", "Name": name, "Protocol": protocol });
+        put(agent, "/v1/config", defaults).await;
+    }
+    register(agent, json!({ "Name": "admin", "Port": 7000 })).await;
+    let _web = ProxyProcess::in_front_of(agent, "web", 7002).await;
+    let _db = ProxyProcess::in_front_of(agent, "db", 7004).await;
+    for service in ["web", "db"] {
+        set_intention(agent, "ingress-gateway", service, "allow").await;
+    }
+
+    let name = "ingress-gateway";
+    let listeners = json!([{ "Port": 8080, "Protocol": "http", "Services": [{ "Name": "*" }] }]);
+    put(agent, "/v1/config", json!({ "Kind": name, "Name": name, "Listeners": listeners })).await;
+    let [of_entry, of_flag] = [at(agent, 8080), at(agent, 8081)];
+    let _entry = ProxyProcess::start(agent, &format!("ingress -address={}", of_entry.ip())).await;
+    let _flag = ProxyProcess::start(agent, &format!("ingress -listen={of_flag}")).await;
+    let admin = "admin.service.consul";
+    for gateway in [of_entry, of_flag] {
+        wait_for_response(gateway, "web.service.consul", "200 web").await;
+        assert_eq!(request(gateway, admin, "").await, "503 service admin: no healthy instance");
+    }
+    assert_eq!(request(of_entry, "db.service.consul", "").await, "404 service db: no route");
+
+    set_intention(agent, name, "admin", "allow").await;
+    wait_for_response(of_flag, admin, "200 admin").await;
+    assert_eq!(request(of_entry, admin, "").await, "503 service admin: no healthy instance");
+}
+
 test_all_pairs!(gateways_follow_their_entries_from_an_ingress_to_services_without_a_proxy);
 async fn gateways_follow_their_entries_from_an_ingress_to_services_without_a_proxy(pair: Pair) {
     let mut cluster = plan(&["dc1"]);

@@ -120,7 +120,7 @@ fn read_certificates(paths: &[PathBuf]) -> anyhow::Result<String> {
     const END: &str = "-----END CERTIFICATE-----";
     let read = |path: &Path| {
         fs::read(path)
-            .map(primitives::text::decode)
+            .map(primitives::text::decode_lossy)
             .with_context(|| format!("cannot read {}", path.display()))
     };
     let mut text = String::new();

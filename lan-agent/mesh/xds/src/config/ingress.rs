@@ -77,13 +77,11 @@ impl Builder<'_> {
         let mut is_provisional = self.proxy.inputs.misses() > misses;
         let mut hosts = Vec::new();
         for (service, domains) in domains {
-            let is_named = routes.by_dns_name.contains(&service)
-                || routes.hosts.values().any(|it| *it == service);
             // As in Consul, the wildcard only stands for services whose protocol is HTTP.
             let query = ChainQuery { service: service.clone(), dc: None, protocol: None };
             let protocol = match self.require(|inputs| inputs.chain(&query)) {
                 Some(chain) if chain.protocol.is_http() => None,
-                Some(_) if is_named => Some(Protocol::Http),
+                Some(_) if routes.names(&service) => Some(Protocol::Http),
                 Some(_) => continue,
                 None => None,
             };

@@ -66,9 +66,7 @@ pub use self::{
 };
 pub(crate) use self::{
     callback::CallbackClient,
-    http::url::without_password,
-    output::OutputTail,
-    process::{ProcessTree, drain, kill_tree, run_on_new_thread},
+    process::{ProcessTree, kill_tree, run_on_new_thread},
 };
 
 use self::{

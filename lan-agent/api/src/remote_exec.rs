@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use primitives::loggable;
 use serde::{Deserialize, Serialize};
 
 /// Name of the events of remote execution. Only subscribers get them.
@@ -88,12 +89,12 @@ impl JobSpec {
         Duration::from_nanos(self.wait).max(QUIET_MIN)
     }
 
-    /// Returns what runs, for log messages.
-    pub fn command_line(&self) -> String {
+    /// Returns the program for the log. Its arguments may be secret.
+    pub fn program(&self) -> &str {
         match (&self.command, &self.args) {
-            (Some(command), _) => command.clone(),
-            (None, Some(args)) => args.join(" "),
-            (None, None) => "(script)".to_owned(),
+            (Some(command), _) => loggable::program(command),
+            (None, Some(args)) => args.first().map_or("", String::as_str),
+            (None, None) => "(script)",
         }
     }
 }

@@ -216,7 +216,7 @@ impl PreparedRequest {
             header.insert(header::CONNECTION, HeaderValue::from_static("close"));
             Uri::builder().path_and_query(self.url.path.as_str()).build()
         };
-        let uri = uri.map_err(|error| format!("invalid path {}: {error}", self.url.path))?;
+        let uri = uri.map_err(|error| format!("invalid path: {error}"))?;
 
         let mut request = Request::new(self.body.clone());
         *request.method_mut() = self.method.clone();

@@ -11,12 +11,7 @@ use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 use tokio::time::{Instant, timeout_at};
 
-use super::{
-    docker::DockerHost,
-    http::{self, url::without_password},
-    prober::ProbeContext,
-    tls::CheckCredentials,
-};
+use super::{docker::DockerHost, http, prober::ProbeContext, tls::CheckCredentials};
 
 /// A client that trusts certain certificate authorities.
 pub struct JsonClient {
@@ -101,11 +96,7 @@ impl JsonClient {
         };
 
         let result = timeout_at(request.deadline, exchange).await;
-        let result = result.unwrap_or_else(|_| Err("no complete response in time".to_owned()));
-        result.map_err(|reason| match request.url {
-            "" => reason,
-            url => reason.replace(&*without_password(url), "..."),
-        })
+        result.unwrap_or_else(|_| Err("no complete response in time".to_owned()))
     }
 }
 
@@ -246,7 +237,7 @@ mod tests {
     async fn errors_do_not_contain_the_url() {
         for url in ["http://user:s3cret@127.0.0.1:x/", "ftp://user:s3cret@127.0.0.1/"] {
             let error = trusting("").send(get(url, TEST_TIMEOUT)).await.unwrap_err();
-            assert_eq!(error, "invalid URL \"...\": expected http:// or https://");
+            assert_eq!(error, "invalid URL: expected http:// or https://");
         }
     }
 

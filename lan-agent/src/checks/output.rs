@@ -7,7 +7,7 @@
 
 /// The end of a long output.
 #[derive(Debug)]
-pub(crate) struct OutputTail {
+pub(super) struct OutputTail {
     /// At most twice `len_max`, so that data is rarely moved.
     bytes: Vec<u8>,
     len_max: usize,
@@ -15,11 +15,11 @@ pub(crate) struct OutputTail {
 }
 
 impl OutputTail {
-    pub(crate) fn new(len_max: usize) -> Self {
+    pub(super) fn new(len_max: usize) -> Self {
         Self { bytes: Vec::new(), len_max, total_len: 0 }
     }
 
-    pub(crate) fn push(&mut self, bytes: &[u8]) {
+    pub(super) fn push(&mut self, bytes: &[u8]) {
         self.total_len += bytes.len() as u64;
         self.bytes.extend_from_slice(&bytes[bytes.len().saturating_sub(self.len_max)..]);
         if self.bytes.len() > 2 * self.len_max {
@@ -32,7 +32,7 @@ impl OutputTail {
         self.total_len
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let end = &self.bytes[self.bytes.len().saturating_sub(self.len_max)..];
         let whole = self.total_len == end.len() as u64;
         let end = if whole { end } else { skip_partial_char(end) };

@@ -300,7 +300,7 @@ fn descendants(ancestor: Pid) -> Vec<Pid> {
 }
 
 /// Reads what a program that has ended left in its pipe.
-pub(crate) fn drain(pipe: &Receiver, output: &mut OutputTail) {
+fn drain(pipe: &Receiver, output: &mut OutputTail) {
     let mut buffer = [0; READ_LEN];
     while output.total_len() <= OUTPUT_READ_MAX {
         match pipe.try_read(&mut buffer) {

@@ -1,4 +1,6 @@
 //! Logs the checks of this node that become critical or passing again.
+//!
+//! The log does not have their outputs, which can contain the secrets of a URL or of a program.
 
 use std::time::Duration;
 
@@ -12,9 +14,6 @@ use crate::local::{LocalServices, state::NodeState};
 /// Minimum time between two comparisons, because the outputs of many checks may change all the time.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Maximum length of a logged output in characters. The catalog has all of it.
-const OUTPUT_LEN_MAX: usize = 200;
-
 /// The last known status of each check, by ID.
 type Statuses = OrdMap<Text, CheckStatus>;
 
@@ -25,11 +24,11 @@ pub async fn run(local: LocalServices) {
     loop {
         changes.mark_unchanged();
         for check in local.read(|state| changed_checks(&mut known, state)) {
-            let HealthCheck { id, service_name: service, status, output, .. } = &check;
+            let HealthCheck { id, service_name: service, status, .. } = &check;
             match status {
                 CheckStatus::Passing => info!(check = %id, %service, "check is passing"),
                 _ => {
-                    warn!(check = %id, %service, output = summary(output), "check is {}", status.as_str())
+                    warn!(check = %id, %service, "check is {}", status.as_str())
                 }
             }
         }
@@ -51,12 +50,6 @@ fn changed_checks(known: &mut Statuses, state: &NodeState) -> Vec<HealthCheck> {
         DiffItem::Remove(..) => None,
     });
     changed.filter_map(|id| state.check(id)).map(|entry| entry.check.clone()).collect()
-}
-
-/// Returns the beginning of the first line with text.
-fn summary(output: &str) -> String {
-    let line = output.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
-    line.chars().take(OUTPUT_LEN_MAX).collect()
 }
 
 #[cfg(test)]
@@ -105,10 +98,5 @@ mod tests {
         }
         local.deregister_check(&"c".into()).unwrap();
         assert!(changed(&mut known).is_empty());
-    }
-
-    #[test]
-    fn summary_is_the_first_line_with_text() {
-        assert_eq!(summary("\n  refused\nmore"), "  refused");
     }
 }

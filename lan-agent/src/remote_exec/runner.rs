@@ -38,7 +38,7 @@ const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 /// sessions of `causeway exec` and `consul exec` have.
 const SESSION_TTL: Duration = Duration::from_secs(15);
 
-/// Maximum length of a command in the log.
+/// Maximum length of a program's name in the log.
 const LOGGED_LEN_MAX: usize = 1024;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -116,8 +116,8 @@ impl JobRunner {
     ) -> Result<i32, JobError> {
         self.acknowledge().await?;
         let session = &self.keys.session;
-        let command_line = truncate_output(spec.command_line(), LOGGED_LEN_MAX);
-        info!(session, command_line, "running a remote command");
+        let program = truncate_output(spec.program().to_owned(), LOGGED_LEN_MAX);
+        info!(session, program, "running a remote command");
         let quiet_max = spec.quiet_max();
         let exit_code = match RunningCommand::start(spec).await {
             Ok(started) => self.report(command.insert(started), quiet_max).await?,

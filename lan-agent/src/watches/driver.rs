@@ -9,6 +9,7 @@ use api::{
 };
 use client::forward_proxy::ForwardProxies;
 use parking_lot::Mutex;
+use primitives::loggable;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -17,7 +18,7 @@ use tracing::{debug, error, warn};
 
 use crate::{
     agent::{Agent, events::EventQuery},
-    checks::{CallbackClient, without_password},
+    checks::CallbackClient,
     http::rules::HttpLimits,
     watches::handler::{WatchEvent, notify_handler},
 };
@@ -132,7 +133,7 @@ async fn run_handler(
         }
     };
     match ended {
-        Ok(Ok(output)) => debug!(kind, handler, output, "watch handler ran"),
+        Ok(Ok(())) => debug!(kind, handler, "watch handler ran"),
         Ok(Err(error)) => warn!(kind, handler, %error, "watch handler failed"),
         Err(error) => error!(kind, handler, %error, "internal error in a watch handler"),
     }
@@ -186,11 +187,11 @@ async fn ask_servers(
     agent.call(request).await
 }
 
-/// Returns the name of a handler in log messages.
+/// Returns the name of a handler in log messages, without the parts that may be secret.
 fn handler_name(handler: &WatchHandler) -> String {
     match handler {
-        WatchHandler::Program(args) => args.join(" "),
-        WatchHandler::Shell(line) => line.clone(),
-        WatchHandler::Http(http) => without_password(&http.url).into_owned(),
+        WatchHandler::Program(args) => args.first().cloned().unwrap_or_default(),
+        WatchHandler::Shell(line) => loggable::program(line).to_owned(),
+        WatchHandler::Http(http) => loggable::origin(&http.url),
     }
 }

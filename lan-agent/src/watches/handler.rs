@@ -2,7 +2,10 @@
 //!
 //! A program gets the value on standard input and the index in `CONSUL_INDEX`. Unlike the program
 //! of a check, it may leave processes running, such as a server that it restarted. If it exceeds
-//! its timeout, it is killed with its descendants. The end of its output is logged.
+//! its timeout, it is killed with its descendants.
+//!
+//! Errors are logged, so they contain neither arguments, nor the path of a URL, nor any output. The path of a webhook
+//! is its secret, and an output can repeat it or the value of a key.
 
 use std::{
     io,
@@ -18,33 +21,23 @@ use host::{process_limits, programs};
 use primitives::duration;
 use rustix::process::Pid;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::unix::pipe::Receiver,
+    io::AsyncWriteExt,
     process::Command,
     time::{Instant, sleep_until, timeout_at},
 };
 
-use crate::checks::{CallbackClient, OutputTail, drain, kill_tree, run_on_new_thread};
-
-/// Length of the output that is logged, as in Consul.
-const OUTPUT_LEN_MAX: usize = 4 * 1024;
-
-/// Bytes per read.
-const READ_LEN: usize = 8 * 1024;
+use crate::checks::{CallbackClient, kill_tree, run_on_new_thread};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandlerError {
     #[error("no program to run")]
     NoProgram,
-    #[error("cannot run {program:?}: {source}")]
-    Start { program: String, source: io::Error },
-    #[error("{status}, output: {output:?}")]
-    Failed { status: ExitStatus, output: String },
-    #[error(
-        "killed: it did not end within {}, the timeout of the watch. Output: {output:?}",
-        duration::format(*.timeout)
-    )]
-    TimedOut { timeout: Duration, output: String },
+    #[error("cannot run the program: {0}")]
+    Start(#[from] io::Error),
+    #[error("{0}: run the program with `causeway watch` to see its output")]
+    Failed(ExitStatus),
+    #[error("killed: it did not end within {}, the timeout of the watch", duration::format(*.0))]
+    TimedOut(Duration),
     #[error("{0}")]
     HttpFailed(String),
 }
@@ -56,12 +49,11 @@ pub(super) struct WatchEvent<'a> {
     pub(super) line: &'a str,
 }
 
-/// Runs the handler; returns its output.
 pub(super) async fn notify_handler(
     watch: &WatchConfig,
     client: &CallbackClient,
     event: WatchEvent<'_>,
-) -> Result<String, HandlerError> {
+) -> Result<(), HandlerError> {
     match &watch.handler {
         WatchHandler::Program(args) => run(args, event, watch.timeout).await,
         WatchHandler::Shell(line) => {
@@ -70,7 +62,7 @@ pub(super) async fn notify_handler(
         }
         WatchHandler::Http(http) => {
             let request = request(http, &event);
-            let sent = client.send(&request, watch.timeout, OUTPUT_LEN_MAX).await;
+            let sent = client.send(&request, watch.timeout).await;
             sent.map_err(HandlerError::HttpFailed)
         }
     }
@@ -80,61 +72,39 @@ async fn run(
     args: &[String],
     event: WatchEvent<'_>,
     timeout: Duration,
-) -> Result<String, HandlerError> {
+) -> Result<(), HandlerError> {
     let deadline = Instant::now() + timeout;
     let (program, args) = args.split_first().ok_or(HandlerError::NoProgram)?;
-    let failed = |source| HandlerError::Start { program: program.clone(), source };
-    let (reader, writer) = io::pipe().map_err(failed)?;
-    let mut pipe = Receiver::from_owned_fd(reader.into()).map_err(failed)?;
     let mut command: Command = programs::command(program);
     command
         .args(args)
         .env("CONSUL_INDEX", event.index.to_string())
         .stdin(Stdio::piped())
-        .stdout(writer.try_clone().map_err(failed)?)
-        .stderr(writer);
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
     let started = timeout_at(deadline, run_on_new_thread(move || command.spawn())).await;
-    let Ok(started) = started else {
-        return Err(HandlerError::TimedOut { timeout, output: String::new() });
-    };
-    let started = started.unwrap_or_else(|_| Err(io::Error::other("cannot create a thread")));
-    let mut child = started.map_err(failed)?;
+    let started = started.map_err(|_| HandlerError::TimedOut(timeout))?;
+    let mut child = started.unwrap_or_else(|_| Err(io::Error::other("cannot create a thread")))?;
     let id = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     id.into_iter().for_each(process_limits::limit_open_files_of_child);
+
     let stdin = child.stdin.take();
-    let write_input = async {
+    let write_input_until_deadline = async {
         if let Some(mut stdin) = stdin {
             // Programs do not have to read their input.
-            let _ = stdin.write_all(event.line.as_bytes()).await;
+            let _ = timeout_at(deadline, stdin.write_all(event.line.as_bytes())).await;
         }
-        std::future::pending::<()>().await;
+        sleep_until(deadline).await;
     };
-    let mut output = OutputTail::new(OUTPUT_LEN_MAX);
-    let mut buffer = [0; READ_LEN];
-    let mut open = true;
-    let mut write_input = std::pin::pin!(write_input);
-    let status = loop {
-        tokio::select! {
-            biased;
-            status = child.wait() => break status.map_err(failed)?,
-            () = &mut write_input => {}
-            () = sleep_until(deadline) => {
-                id.into_iter().for_each(kill_tree);
-                return Err(HandlerError::TimedOut { timeout, output: output.text() });
-            }
-            read = pipe.read(&mut buffer), if open => match read {
-                Ok(0) | Err(_) => open = false,
-                Ok(len) => output.push(&buffer[..len]),
-            },
+    let status = tokio::select! {
+        biased;
+        status = child.wait() => status?,
+        () = write_input_until_deadline => {
+            id.into_iter().for_each(kill_tree);
+            return Err(HandlerError::TimedOut(timeout));
         }
     };
-    // Do not wait for the end of the pipe: remaining processes may keep it open.
-    drain(&pipe, &mut output);
-    if status.success() {
-        Ok(output.text())
-    } else {
-        Err(HandlerError::Failed { status, output: output.text() })
-    }
+    if status.success() { Ok(()) } else { Err(HandlerError::Failed(status)) }
 }
 
 /// Returns the request for an event: that of the configuration, with the value as its body.
@@ -173,13 +143,13 @@ mod tests {
         }
     }
 
-    async fn notify_within(timeout: Duration, script: &str) -> Result<String, HandlerError> {
+    async fn notify_within(timeout: Duration, script: &str) -> Result<(), HandlerError> {
         let watch = watch(WatchHandler::Shell(script.to_owned()), timeout);
         let event = WatchEvent { index: 7, line: "{\"a\":1}\n" };
         notify_handler(&watch, &CallbackClient::new(Default::default()), event).await
     }
 
-    async fn notify_script(script: &str) -> Result<String, HandlerError> {
+    async fn notify_script(script: &str) -> Result<(), HandlerError> {
         notify_within(LONG, script).await
     }
 
@@ -188,19 +158,18 @@ mod tests {
         let mut tracker = ProcessTracker::new();
         let line = tracker.script(
             "trap '' TERM; exec 9>$PIPE; echo here >&9
-             sh -c 'echo here >&9; exec sleep 1000' & echo begun; while true; do sleep 1000; done",
+             sh -c 'echo here >&9; exec sleep 1000' & while true; do sleep 1000; done",
         );
         let (result, ()) =
             tokio::join!(notify_within(Duration::from_secs(3), &line), tracker.wait_for(2));
         let error = result.unwrap_err().to_string();
         assert!(error.starts_with("killed: it did not end within 3s"), "{error}");
-        assert!(error.contains("begun"), "{error}");
         tracker.wait_until_gone().await;
     }
 
     #[tokio::test]
     async fn program_receives_value_and_index() {
-        assert_eq!(notify_script("echo $CONSUL_INDEX; cat").await.unwrap(), "7\n{\"a\":1}\n");
+        notify_script(r#"test "$CONSUL_INDEX $(cat)" = '7 {"a":1}'"#).await.unwrap();
     }
 
     #[tokio::test]
@@ -210,9 +179,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn failure_reports_exit_status_and_output() {
+    async fn failure_reports_the_exit_status_but_no_output() {
         let error = notify_script("echo oh no >&2; exit 3").await.unwrap_err().to_string();
-        assert!(error.contains("exit status: 3") && error.contains("oh no"), "{error}");
+        assert!(error.contains("exit status: 3") && !error.contains("oh no"), "{error}");
         let missing = WatchHandler::Program(vec!["/nowhere/at-all".to_owned()]);
         let event = WatchEvent { index: 7, line: "" };
         let error =
@@ -220,6 +189,6 @@ mod tests {
                 .await
                 .unwrap_err()
                 .to_string();
-        assert!(error.contains("/nowhere/at-all"), "{error}");
+        assert!(error.contains("No such file"), "{error}");
     }
 }

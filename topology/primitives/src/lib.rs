@@ -14,6 +14,7 @@ pub mod boolean;
 pub mod deflate;
 pub mod duration;
 pub mod hash;
+pub mod loggable;
 pub mod msgpack;
 mod named_enum;
 pub mod overflow;

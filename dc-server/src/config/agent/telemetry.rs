@@ -75,7 +75,8 @@ pub struct TelemetryOptions {
 /// Export of traces to an OpenTelemetry collector.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct OtlpOptions {
-    /// Complete URL for traces.
+    /// Complete URL for traces. Shown without its path and parameters, which can be credentials.
+    #[serde(serialize_with = "origin")]
     pub url: String,
     /// Shown without their values, which are often credentials.
     #[serde(serialize_with = "names")]
@@ -94,6 +95,10 @@ pub fn is_collector_url(text: &str) -> bool {
     let Ok(uri) = text.parse::<Uri>() else { return false };
     let has_host = uri.authority().is_some_and(|authority| !authority.as_str().contains('@'));
     has_host && matches!(uri.scheme_str(), Some("http" | "https"))
+}
+
+fn origin<S: Serializer>(url: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&primitives::loggable::origin(url))
 }
 
 fn names<S: Serializer>(

@@ -49,10 +49,7 @@ impl Scheme {
 
 impl Url {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let no_url = || {
-            let text = without_password(text);
-            format!("invalid URL {text:?}: expected http:// or https://")
-        };
+        let no_url = || "invalid URL: expected http:// or https://".to_owned();
         let (scheme, rest) = text.split_once("://").ok_or_else(no_url)?;
         let scheme = match scheme.to_ascii_lowercase().as_str() {
             "http" => Scheme::Http,
@@ -104,8 +101,8 @@ impl Url {
     }
 }
 
-/// Returns a URL for logs and outputs, with the password replaced as by Go.
-pub(crate) fn without_password(url: &str) -> Cow<'_, str> {
+/// Returns a URL for the output of a check, with the password replaced as by Go.
+pub(super) fn without_password(url: &str) -> Cow<'_, str> {
     let start = url.find("://").map_or(0, |scheme| scheme + 3);
     let authority = url[start..].split(['/', '?', '#']).next().unwrap_or_default();
     let password = authority.rsplit_once('@').and_then(|(user, _)| user.split_once(':'));

@@ -132,3 +132,31 @@ async fn configured_watch_handlers_run_and_change_on_reload() {
     wait_for_record(later, |value| value["Value"] == "Mg==").await;
     assert_eq!(fs::read_to_string(key).unwrap(), before, "the previous handler still runs");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failures_of_handlers_and_checks_put_no_secret_into_the_log() {
+    let mut cluster = Cluster::plan(&dc1(1, 0));
+    let url = format!("http://hunter2@{}:1/hunter2?key=hunter2", cluster.spare_host(200));
+    let failing = "echo hunter2; exit 1";
+    let watches = json!([
+        { "type": "services", "handler_type": "http", "http_handler_config": { "path": url } },
+        { "type": "nodes", "args": ["sh", "-c", failing] },
+        { "type": "checks", "handler": format!("TOKEN=hunter2 {failing}") },
+    ]);
+    let check = json!({ "name": "web", "http": url, "interval": "1s", "status": "passing" });
+    cluster.agents[0].configure(json!({ "watches": watches, "check": check }));
+    cluster.launch().await;
+
+    let agent = &cluster.agents[0];
+    agent.wait_for_log("check is critical").await;
+    let log = until(timeouts::CHANGE, "each handler has failed", async || {
+        let log = agent.full_log();
+        let has_failed = |kind: &str| {
+            log.lines().any(|line| line.contains("watch handler failed") && line.contains(kind))
+        };
+        let have_failed = ["services", "nodes", "checks"].into_iter().all(has_failed);
+        if have_failed { Ok(log) } else { Err(agent.log_tail()) }
+    })
+    .await;
+    assert!(!log.contains("hunter2"), "{log}");
+}

@@ -29,7 +29,7 @@ pub(crate) fn read(path: &Path) -> Result<String, CertError> {
     if len > FILE_LEN_MAX {
         return Err(failed(std::io::Error::other("the file is too long for PEM")));
     }
-    fs::read(path).map(text::decode).map_err(failed)
+    fs::read(path).map(text::decode_lossy).map_err(failed)
 }
 
 pub(crate) fn write_private(path: &Path, text: &str) -> Result<(), CertError> {

@@ -165,7 +165,7 @@ impl DataDir {
     /// Returns the saved node ID, or saves and returns `new_id` on first use.
     pub fn node_id(&self, new_id: NodeId) -> Result<NodeId, DataDirError> {
         let path = self.path.join(NODE_ID_FILE);
-        match fs::read(&path).map(text::decode) {
+        match fs::read(&path).map(text::decode_lossy) {
             Ok(text) => match Uuid::parse_str(text.trim()) {
                 Ok(id) => Ok(NodeId(id)),
                 Err(_) => Err(DataDirError::NodeId(path)),

@@ -10,8 +10,8 @@ use dc_server::{commands::COMMANDS, config::environment, entrypoint};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    let mut args = env::args_os().map(|arg| arg.to_string_lossy().into_owned()).peekable();
-    let program = args.next().unwrap_or_default();
+    let mut args = env::args_os().peekable();
+    let program = args.next().unwrap_or_default().to_string_lossy().into_owned();
     let variables = environment::variables();
     args.next_if(|first| variables.contains_key(IMAGE) && environment::is_consul(first));
     let name = program.rsplit('/').next().unwrap_or_default();

@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use api::namespace;
 use bytes::Bytes;
 use client::{
     AgentConnection, ApiRequest, ConnectionConfig,
@@ -47,8 +48,8 @@ const AGENT_FLAGS: fn() -> Vec<Flag> = flags! {
     "client-key=path" => "Key of the client certificate. Environment variable: CONSUL_CLIENT_KEY.",
     "tls-server-name=name" =>
         "Expected name in the certificate of the agent. Environment variable: CONSUL_TLS_SERVER_NAME.",
-    "namespace=name" => "Accepted and ignored: namespaces are a feature of Consul Enterprise.",
-    "partition=name" => "Accepted and ignored: partitions are a feature of Consul Enterprise.",
+    "namespace=name" => "Only default is accepted. Environment variable: CONSUL_NAMESPACE.",
+    "partition=name" => "Only default is accepted. Environment variable: CONSUL_PARTITION.",
 };
 
 const DATACENTER_FLAGS: fn() -> Vec<Flag> = flags! {
@@ -238,6 +239,11 @@ pub fn connection(
         let value = args.value(flag).or_else(|| env.get(variable).map(String::as_str));
         value.filter(|text| !text.is_empty())
     };
+    for (flag, variable) in [("namespace", "CONSUL_NAMESPACE"), ("partition", "CONSUL_PARTITION")] {
+        let source = if args.value(flag).is_some() { flag } else { variable };
+        namespace::check(source, setting(flag, variable).unwrap_or_default())?;
+    }
+
     let token_file = token::file(args, |name| env.get(name).cloned()).filter(|_| token.is_some());
     let dc = args.text("datacenter").map(|dc| ("dc", dc.to_owned()));
     let query =

@@ -156,7 +156,7 @@ mod tests {
     fn output(args: &[&str], home: &Path) -> String {
         let start = StartContext {
             program: "causeway".to_owned(),
-            args: args.iter().map(|arg| (*arg).to_owned()).collect(),
+            args: args.iter().map(Into::into).collect(),
             env: BTreeMap::from([("HOME".to_owned(), home.display().to_string())]),
             ..StartContext::default()
         };

@@ -10,7 +10,8 @@ use primitives::text;
 use serde_json::Value;
 
 use super::{
-    CliCommand, FILTER, Invocation, JSON_INDENT, config_text,
+    CliCommand, FILTER, Invocation, JSON_INDENT,
+    config_text::SourceText,
     flags::{ArgumentCount, Flag},
     kv::{MODIFY_INDEX, strict_cas},
     response::{ReadResponse, text_field},
@@ -168,8 +169,8 @@ fn read_entry(call: &mut Invocation<'_>, path: &str) -> anyhow::Result<Value> {
                 .map_err(|error| anyhow!("Failed to load {path}: {}", go_error_text(&error)))?,
         ),
     };
-    let is_resource =
-        String::from_utf8_lossy(&data).lines().any(|it| it.starts_with("apiVersion:"));
+    let body = text::decode_lossy(data);
+    let is_resource = body.lines().any(|line| line.starts_with("apiVersion:"));
     ensure!(!is_resource, "{name}: {}", api::config_entry::NO_KUBERNETES);
-    Ok(config_text::parse_value(name, text::decode(data))?)
+    Ok(SourceText::new(name, body).parse_record()?)
 }

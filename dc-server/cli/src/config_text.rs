@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use api::hcl;
+use api::{hcl, json_record::repeated_keys};
 use primitives::text;
 use serde_json::{Map, Value};
 
@@ -118,10 +118,13 @@ impl SourceText {
                 (Value::Object(Map::new()), hcl::Positions::default())
             }
             ConfigFormat::Json => {
-                let value: Option<Value> = serde_json::from_str(&self.body).map_err(|e| {
-                    let location = format!("{}:{}:{}", self.name, e.line(), e.column());
-                    syntax(location, json_error_message(&self.body, &e))
-                })?;
+                let is_damaged = |line: &str| line.contains(char::REPLACEMENT_CHARACTER);
+                if let Some(index) = self.body.lines().position(is_damaged) {
+                    let location = format!("{}:{}", self.name, index + 1);
+                    return Err(syntax(location, text::DAMAGED.to_owned()));
+                }
+                let value: Option<Value> =
+                    serde_json::from_str(&self.body).map_err(|error| self.json_error(&error))?;
                 (value.unwrap_or_else(|| Value::Object(Map::new())), hcl::Positions::default())
             }
         };
@@ -129,6 +132,29 @@ impl SourceText {
             return Err(syntax(self.name.clone(), "expected an object".to_owned()));
         }
         Ok(ParsedSource { name: self.name.clone(), value, positions })
+    }
+
+    /// Parses a single record. Unlike in the settings of an agent, a later value does not override an earlier one.
+    pub fn parse_record(&self) -> Result<Value, ConfigTextError> {
+        let ParsedSource { value, positions, .. } = self.parse()?;
+        if let Some((key, at)) = positions.repeated {
+            let location = format!("{}:{at}", self.name);
+            return Err(ConfigTextError::Syntax {
+                location,
+                message: repeated_keys::rejection(&key),
+            });
+        }
+        if self.format == ConfigFormat::Json && !self.body.is_empty() {
+            repeated_keys::check(&self.body).map_err(|error| self.json_error(&error))?;
+        }
+        Ok(value)
+    }
+
+    fn json_error(&self, error: &serde_json::Error) -> ConfigTextError {
+        ConfigTextError::Syntax {
+            location: format!("{}:{}:{}", self.name, error.line(), error.column()),
+            message: json_error_message(&self.body, error),
+        }
     }
 }
 
@@ -140,7 +166,14 @@ fn json_error_message(text: &str, error: &serde_json::Error) -> String {
         return "JSON does not allow comments: remove the comment, or write the file in HCL"
             .to_owned();
     }
-    error.to_string().split(" at line ").next().unwrap_or_default().to_owned()
+    let message = error.to_string().split(" at line ").next().unwrap_or_default().to_owned();
+    match rest.chars().next() {
+        // A full-width colon or a typographic quote looks like the expected character.
+        Some(found) if !found.is_ascii() => {
+            format!("{message}, found {found:?} (U+{:04X})", u32::from(found))
+        }
+        _ => message,
+    }
 }
 
 /// Parses an object in HCL or JSON. Errors refer to the text as `name`. The file extension of
@@ -199,7 +232,7 @@ fn read_file(path: &Path, format: Option<ConfigFormat>) -> io::Result<SourceText
     if bytes.len() as u64 > FILE_LEN_MAX {
         return Err(io::Error::other(format!("the file is larger than {FILE_LEN_MAX} bytes")));
     }
-    let body = text::decode(bytes);
+    let body = text::decode_lossy(bytes);
     let format = format
         .or_else(|| ConfigFormat::from_path(path))
         .unwrap_or_else(|| ConfigFormat::detect(&body));
@@ -274,5 +307,38 @@ mod tests {
     fn missing_file_error_names_the_path() {
         let error = read(&["/nowhere/x.hcl".into()], None).unwrap_err();
         assert!(error.to_string().starts_with("/nowhere/x.hcl: "), "{error}");
+    }
+
+    #[test]
+    fn a_character_that_only_looks_like_json_is_shown() {
+        let error = parse_value("a.json", "{\"a\"：1}".to_owned()).unwrap_err();
+        assert_eq!(error.to_string(), "a.json:1:5: expected `:`, found '：' (U+FF1A)");
+    }
+
+    #[test]
+    fn a_value_in_another_encoding_is_rejected_but_a_comment_is_not() {
+        let parse = |name, bytes: &[u8]| parse_value(name, text::decode_lossy(bytes.to_vec()));
+        let error = parse("a.json", b"{\n\"city\": \"K\xf6ln\"}").unwrap_err();
+        assert_eq!(error.to_string(), "a.json:2: invalid character: save the file as UTF-8");
+        assert!(parse("a.hcl", b"city = \"K\xf6ln\"").is_err());
+        assert!(parse("a.hcl", b"# K\xf6ln\ncity = \"Cologne\"").is_ok());
+    }
+
+    #[test]
+    fn a_record_with_a_repeated_key_is_rejected() {
+        let parse = |body: &str| SourceText::new("a", body.to_owned()).parse_record();
+        for (body, expected) in [
+            (
+                "Kind = \"k\" Name = \"a\"\nKind = \"k\" Name = \"b\"",
+                "a:2:12: \"Name\" is set twice",
+            ),
+            ("Failover \"*\" { To = [\"a\"] To = [\"b\"] }", "a:1:27: \"To\" is set twice"),
+            ("Sources { Name = \"a\" }\nSources = []", "a:2:1: \"Sources\" is set twice"),
+            (r#"{"Sources": [{"Name": "a", "Name": "b"}]}"#, "a:1:33: \"Name\" is set twice"),
+        ] {
+            let error = parse(body).unwrap_err().to_string();
+            assert!(error.starts_with(expected), "{error}");
+        }
+        assert!(parse(r#"{"a": [{"b": -1}, {"b": 0.5}], "b": null, "c": true}"#).is_ok());
     }
 }

@@ -85,7 +85,7 @@ fn external_authority(call: &mut Invocation<'_>) -> anyhow::Result<Map<String, V
 }
 
 fn read_file(call: &mut Invocation<'_>, path: &str) -> anyhow::Result<String> {
-    call.read_data(&format!("@{path}")).map(primitives::text::decode)
+    call.read_text(&format!("@{path}"))
 }
 
 pub(super) const ROTATE: CliCommand = CliCommand {

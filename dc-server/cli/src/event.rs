@@ -10,6 +10,7 @@ pub(super) const COMMAND: CliCommand = CliCommand {
     about: "Fire an event in a datacenter",
     usage: "[options] [payload]",
     arguments: ArgumentCount::Any,
+    data_from: Some(0),
     help: "Sends an event to all agents of a datacenter. They pass it to the handlers of their\n\
            watches. An event has a name and a payload of up to about 1,000 bytes. Filters select\n\
            the nodes that receive it.\n\n    \
@@ -35,7 +36,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         bail!("Cannot provide tag filter without service filter.");
     }
     let filters = args.parameters(&["node", "service", "tag"]);
-    let payload = args.positional.first().cloned().unwrap_or_default();
+    let payload = call.data.first().cloned().unwrap_or_default().into_encoded_bytes();
     let event: CreatedRecord = call
         .client()?
         .put(&format!("/v1/event/fire/{name}"), &filters, payload)

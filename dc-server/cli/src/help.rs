@@ -20,8 +20,11 @@ const UNSUPPORTED: &[(&str, &str)] = &[
 ];
 
 /// Handles a command line that does not start with a command: a group, or an unknown name.
-pub(super) fn without_command(start: &StartContext, io: &mut Io<'_>) -> io::Result<u8> {
-    let args = &start.args;
+pub(super) fn without_command(
+    start: &StartContext,
+    args: &[String],
+    io: &mut Io<'_>,
+) -> io::Result<u8> {
     let program = &start.program;
     let group = find_group(args);
     let rest = &args[group.map_or(0, |group| group.split(' ').count())..];

@@ -127,6 +127,7 @@ pub(super) const PUT: CliCommand = CliCommand {
         "release" => "Release the lock of the key.",
         "session=id" => "Session for -acquire and -release.",
     },
+    data_from: Some(1),
     ..CliCommand::for_datacenter(put)
 };
 
@@ -135,7 +136,7 @@ fn put(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if key.starts_with('/') {
         bail!("Error! Failed writing data: Invalid key. Key must not begin with a '/': {key}");
     }
-    let mut data = match call.args.positional.get(1) {
+    let mut data = match call.data.first() {
         Some(data) => call.read_data(data).map_err(|error| anyhow!("Error! {error:#}"))?,
         None => Vec::new(),
     };

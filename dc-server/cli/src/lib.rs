@@ -59,8 +59,10 @@ mod watch;
 
 use std::{
     collections::BTreeMap,
+    ffi::{OsStr, OsString},
     future::Future,
     io::{self, Read, Write},
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
     pin::Pin,
     process::ExitCode,
@@ -200,6 +202,8 @@ pub struct CliCommand {
     pub usage: &'static str,
     /// Not checked for long-running commands.
     pub arguments: ArgumentCount,
+    /// The first positional argument that is [data](Invocation::data), and may have any encoding.
+    pub data_from: Option<usize>,
     /// Description with examples, without indentation. `%` stands for the name of the executable.
     pub help: &'static str,
     /// Flags of this command only.
@@ -218,6 +222,7 @@ impl CliCommand {
             about: "",
             usage: "[options]",
             arguments: ArgumentCount::None,
+            data_from: None,
             help: "",
             flags: Vec::new,
             api: Api::Agent,
@@ -245,7 +250,17 @@ impl CliCommand {
         let run = CommandRunner::LongRunning(LongRunning { help, run });
         let flags = Vec::new as fn() -> Vec<Flag>;
         let arguments = ArgumentCount::None;
-        Self { name, about, usage: "", arguments, help: "", flags, api: Api::None, run }
+        Self {
+            name,
+            about,
+            usage: "",
+            arguments,
+            data_from: None,
+            help: "",
+            flags,
+            api: Api::None,
+            run,
+        }
     }
 
     /// Creates a long-running command that uses one thread.
@@ -323,7 +338,7 @@ pub struct StartContext {
     /// Name of the executable as called, for example `causeway` or `consul`.
     pub program: String,
     /// Arguments after the name of the executable.
-    pub args: Vec<String>,
+    pub args: Vec<OsString>,
     pub env: BTreeMap<String, String>,
     /// Path of the executable.
     pub executable: PathBuf,
@@ -339,6 +354,8 @@ pub struct Invocation<'a> {
     /// Name of the executable as called.
     pub program: &'a str,
     pub args: &'a ParsedArgs,
+    /// The positional arguments from [`CliCommand::data_from`] on, byte for byte.
+    pub data: &'a [OsString],
     pub env: &'a BTreeMap<String, String>,
     /// Directory for created files; empty: current directory.
     pub working_dir: &'a Path,
@@ -422,21 +439,28 @@ impl<'a> Invocation<'a> {
 
     /// Reads the data that an argument refers to: `@file`, `-` (standard input) or the argument
     /// itself.
-    fn read_data(&mut self, argument: &str) -> anyhow::Result<Vec<u8>> {
-        if argument == "-" {
-            let mut data = Vec::new();
-            self.io
-                .input
-                .read_to_end(&mut data)
-                .map_err(|error| anyhow!("Failed to read stdin: {error}"))?;
-            return Ok(data);
-        }
-        match argument.strip_prefix('@') {
-            Some(path) => std::fs::read(path).map_err(|error| {
+    fn read_data(&mut self, argument: impl AsRef<OsStr>) -> anyhow::Result<Vec<u8>> {
+        match argument.as_ref().as_bytes() {
+            b"-" => {
+                let mut data = Vec::new();
+                self.io
+                    .input
+                    .read_to_end(&mut data)
+                    .map_err(|error| anyhow!("Failed to read stdin: {error}"))?;
+                Ok(data)
+            }
+            [b'@', path @ ..] => std::fs::read(OsStr::from_bytes(path)).map_err(|error| {
+                let path = String::from_utf8_lossy(path);
                 anyhow!("Failed to read file: open {path}: {}", client::go_error_text(&error))
             }),
-            None => Ok(argument.as_bytes().to_vec()),
+            data => Ok(data.to_vec()),
         }
+    }
+
+    /// Same for data that must be text.
+    fn read_text(&mut self, argument: &str) -> anyhow::Result<String> {
+        let source = argument.strip_prefix('@').unwrap_or("stdin");
+        text::decode(self.read_data(argument)?).with_context(|| format!("Failed to read {source}"))
     }
 
     /// Returns the values of `-meta`, each `key=value`.
@@ -451,7 +475,7 @@ impl<'a> Invocation<'a> {
     /// Returns the value of [`FILTER`]. Reads it from a file or standard input if requested.
     fn filter(&mut self) -> anyhow::Result<Option<String>> {
         let Some(argument) = self.args.value("filter") else { return Ok(None) };
-        let filter = text::decode(self.read_data(argument)?).trim().to_owned();
+        let filter = self.read_text(argument)?.trim().to_owned();
         Ok(Some(filter).filter(|filter| !filter.is_empty()))
     }
 }
@@ -478,19 +502,19 @@ fn dispatch(start: &StartContext, io: &mut Io<'_>) -> anyhow::Result<ExitCode> {
         completion::complete(line, start, io)?;
         return Ok(ExitCode::SUCCESS);
     }
-    let first = start.args.first().map(String::as_str);
-    match first {
+    let words = as_text(&start.args);
+    match words.first().map(String::as_str) {
         Some("-h" | "-help" | "--help" | "help") if start.args.len() == 1 => {
             io.out.write_all(help::program(start).as_bytes())?;
             return Ok(ExitCode::SUCCESS);
         }
         // `help kv get` is equivalent to `kv get -help`.
         Some("-h" | "-help" | "--help" | "help") => {
-            let args = [&start.args[1..], &["-help".to_owned()]].concat();
+            let args = [&start.args[1..], &["-help".into()]].concat();
             return dispatch(&StartContext { args, ..start.clone() }, io);
         }
         Some("-v" | "-version" | "--version") => {
-            let args = [&["version".to_owned()], &start.args[1..]].concat();
+            let args = [&["version".into()], &start.args[1..]].concat();
             return dispatch(&StartContext { args, ..start.clone() }, io);
         }
         // The second name of each flag is that of Consul.
@@ -504,8 +528,8 @@ fn dispatch(start: &StartContext, io: &mut Io<'_>) -> anyhow::Result<ExitCode> {
         }
         _ => {}
     }
-    let Some((command, len)) = find_command(start, &start.args) else {
-        return Ok(help::without_command(start, io)?.into());
+    let Some((command, len)) = find_command(start, &words) else {
+        return Ok(help::without_command(start, &words, io)?.into());
     };
     let args = &start.args[len..];
     let (builder, run) = match command.run {
@@ -517,8 +541,9 @@ fn dispatch(start: &StartContext, io: &mut Io<'_>) -> anyhow::Result<ExitCode> {
             return run_one_shot(command, run, args, start, io).map(ExitCode::from);
         }
     };
+    require_utf8(args)?;
     let runtime = runtime::start(builder)?;
-    let outcome = runtime.block_on(run(args.to_vec(), start.clone()));
+    let outcome = runtime.block_on(run(as_text(args), start.clone()));
     runtime.shutdown_timeout(THREAD_SHUTDOWN_TIMEOUT);
     outcome
 }
@@ -526,13 +551,13 @@ fn dispatch(start: &StartContext, io: &mut Io<'_>) -> anyhow::Result<ExitCode> {
 fn run_one_shot(
     command: &CliCommand,
     run: RunCommand,
-    args: &[String],
+    raw_args: &[OsString],
     start: &StartContext,
     io: &mut Io<'_>,
 ) -> anyhow::Result<u8> {
     let mut flags = (command.flags)();
     flags.extend(api_client::flags(command.api));
-    let args = match flags::parse(&flags, command.arguments, args) {
+    let args = match flags::parse(&flags, command.arguments, &as_text(raw_args)) {
         Ok(args) => args,
         // These messages include the correct syntax.
         Err(error @ (FlagError::DetachedValue { .. } | FlagError::TooManyArguments { .. })) => {
@@ -547,10 +572,17 @@ fn run_one_shot(
         io.out.write_all(help::command(command, &start.program).as_bytes())?;
         return Ok(0);
     }
+
+    // The positional arguments are the last ones.
+    let data_len = command.data_from.map_or(0, |first| args.positional.len().saturating_sub(first));
+    let (text_args, data) = raw_args.split_at(raw_args.len() - data_len);
+    require_utf8(text_args)?;
+
     let terminal = io.out.terminal();
     let mut call = Invocation {
         program: &start.program,
         args: &args,
+        data,
         env: &start.env,
         working_dir: &start.working_dir,
         revision: start.revision,
@@ -567,6 +599,22 @@ fn run_one_shot(
             Ok(1)
         }
         outcome => outcome,
+    }
+}
+
+/// Returns the arguments for parsing. [`require_utf8`] rejects the ones that this changes.
+fn as_text(args: &[OsString]) -> Vec<String> {
+    args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect()
+}
+
+/// The error does not quote the argument, which may be a secret.
+fn require_utf8(args: &[OsString]) -> anyhow::Result<()> {
+    match args.iter().position(|arg| arg.to_str().is_none()) {
+        Some(index) => bail!(
+            "argument {} of the command is not valid UTF-8: convert it, or set the terminal to UTF-8",
+            index + 1
+        ),
+        None => Ok(()),
     }
 }
 

@@ -22,7 +22,7 @@ use primitives::duration::{self, DurationError};
 use tokio::runtime;
 
 use self::{child::ProgramSpec, keys::LockKeys};
-use super::{ArgumentCount, CliCommand, Invocation, flags::ParsedArgs};
+use super::{ArgumentCount, CliCommand, Invocation};
 use crate::api_client::ApiClient;
 
 pub(super) const COMMAND: CliCommand = CliCommand {
@@ -30,6 +30,7 @@ pub(super) const COMMAND: CliCommand = CliCommand {
     about: "Run a program while holding a lock",
     usage: "[options] PREFIX PROGRAM...",
     arguments: ArgumentCount::Any,
+    data_from: Some(1),
     help: "Waits for the lock at a prefix of the key-value store, runs the program, and\n\
            releases the lock when the program has ended. With -n, up to that many programs\n\
            run at a time.\n\n\
@@ -75,7 +76,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         return runtime.block_on(watchdog::run(processes.parse()?));
     }
     let shell = call.env.get("SHELL").filter(|shell| !shell.is_empty());
-    let job = job(call.args, shell.map_or("/bin/sh", String::as_str))?;
+    let job = job(call, shell.map_or("/bin/sh", String::as_str))?;
     // Accepted as in Consul. Outdated answers would be useless here.
     let client = ApiClient::new(&call.args.without(&["stale"]), call.env)?;
     let (runtime, agent) = client.into_parts();
@@ -86,7 +87,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn job(args: &ParsedArgs, shell: &str) -> anyhow::Result<LockJob> {
+fn job(call: &Invocation<'_>, shell: &str) -> anyhow::Result<LockJob> {
+    let args = call.args;
     let limit = args.number::<i64>("n")?.unwrap_or(1);
     let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
     let limit = limit.context("Lock holder limit must be positive")?;
@@ -111,7 +113,7 @@ fn job(args: &ParsedArgs, shell: &str) -> anyhow::Result<LockJob> {
     Ok(LockJob {
         keys: LockKeys::new(prefix, limit),
         program: ProgramSpec {
-            args: program.to_vec(),
+            args: call.data.to_vec(),
             shell: (args.value("shell") != Some("false")).then(|| shell.to_owned()),
             pass_stdin: args.is_set("pass-stdin"),
         },

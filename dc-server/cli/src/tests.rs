@@ -36,7 +36,7 @@ fn start(program: &str, args: &[&str], env: &[(&str, &str)]) -> StartContext {
     let pairs = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
     StartContext {
         program: program.to_owned(),
-        args: args.iter().map(|word| (*word).to_owned()).collect(),
+        args: args.iter().map(Into::into).collect(),
         env: pairs.collect(),
         ..StartContext::default()
     }
@@ -499,4 +499,18 @@ fn a_subcommand_without_its_group_is_suggested() {
     let error = |name: &str| run_cli(&[name], &[], "").err;
     assert!(error("drain").contains("did you mean federation drain?"));
     assert!(error("return").contains("did you mean failover return or federation return?"));
+}
+
+#[test]
+fn namespaces_and_partitions_are_rejected_before_any_request() {
+    let export = r#"[{"key": "a", "namespace": "team-a"}]"#;
+    for (args, env) in [
+        (&["kv", "delete", "-namespace=team-a", "a"][..], &[][..]),
+        (&["kv", "delete", "a"], &[("CONSUL_PARTITION", "team-a")]),
+        (&["kv", "import", export], &[]),
+    ] {
+        let output = run_cli(args, env, "");
+        assert_eq!(output.code, 1);
+        assert!(output.err.contains("no namespaces or partitions"), "{}", output.err);
+    }
 }

@@ -1,6 +1,7 @@
 //! `watch`: prints a value, or runs a handler whenever it changes.
 
 use std::{
+    ffi::OsStr,
     io::Write,
     process::{Command, Stdio},
 };
@@ -23,6 +24,7 @@ pub(super) const COMMAND: CliCommand = CliCommand {
     about: "Watch keys, services, nodes, checks, events or certificates",
     usage: "[options] [program...]",
     arguments: ArgumentCount::Any,
+    data_from: Some(0),
     help: "Watches keys, services, nodes, checks or events. Without a program, prints the current\n\
            value as JSON and exits. With a program, runs it now and after each change, with the\n\
            JSON on standard input and the index in CONSUL_INDEX, until the program fails or is\n\
@@ -131,7 +133,7 @@ fn poll(
 /// Runs the handler. Returns an error if it fails.
 fn run_handler(call: &mut Invocation<'_>, index: u64, value: &Value) -> anyhow::Result<()> {
     call.io.out.flush()?;
-    let args = &call.args.positional;
+    let args = call.data;
     let mut program = match call.args.value("shell") {
         Some("false") => {
             let (name, rest) = args.split_first().unwrap_or((&args[0], &[]));
@@ -142,7 +144,7 @@ fn run_handler(call: &mut Invocation<'_>, index: u64, value: &Value) -> anyhow::
         _ => {
             let shell = call.env.get("SHELL").filter(|shell| !shell.is_empty());
             let mut program: Command = programs::command(shell.map_or("/bin/sh", String::as_str));
-            program.arg("-c").arg(args.join(" "));
+            program.arg("-c").arg(args.join(OsStr::new(" ")));
             program
         }
     };
@@ -150,7 +152,7 @@ fn run_handler(call: &mut Invocation<'_>, index: u64, value: &Value) -> anyhow::
         .env("CONSUL_INDEX", index.to_string())
         .stdin(Stdio::piped())
         .spawn()
-        .map_err(|error| anyhow!("Error starting handler: {}: {error}", args[0]))?;
+        .map_err(|error| anyhow!("Error starting handler: {}: {error}", args[0].display()))?;
     if let Some(mut stdin) = child.stdin.take() {
         // The handler may ignore its standard input.
         let _ = writeln!(stdin, "{value}");

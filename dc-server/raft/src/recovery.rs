@@ -95,7 +95,7 @@ pub async fn recover(
         _ => fs::read(&file),
     };
     let text = text.map_err(error("read"))?;
-    let peers = peers_file::parse(text::decode(text).as_bytes(), me.id)
+    let peers = peers_file::parse(text::decode_lossy(text).as_bytes(), me.id)
         .map_err(|reason| RecoveryError::Invalid { path: path.clone(), reason })?;
 
     let own = RaftNode::of(me).unwrap_or_else(|| RaftNode::new(me.name.clone(), me.addr));

@@ -268,7 +268,7 @@ fn seed(args: &ParsedArgs) -> anyhow::Result<u64> {
 }
 
 fn read_text(file: &str) -> anyhow::Result<String> {
-    Ok(primitives::text::decode(fs::read(file).with_context(|| format!("cannot read {file}"))?))
+    fs::read(file).and_then(primitives::text::decode).with_context(|| format!("cannot read {file}"))
 }
 
 fn file_task(file: &str) -> anyhow::Result<DrillTask> {

@@ -38,7 +38,7 @@ impl<'a> PlanFile<'a> {
         if let Some(text) = TopologyPlan::embedded_text(name) {
             return Ok(Self { name, text: text.to_owned() });
         }
-        let text = fs::read(name).map(text::decode).with_context(|| {
+        let text = fs::read(name).and_then(text::decode).with_context(|| {
             let embedded = TopologyPlan::embedded_names().collect::<Vec<_>>().join(", ");
             format!("cannot read plan {name} (embedded plans: {embedded})")
         })?;

@@ -20,7 +20,7 @@ struct CommandOutput {
 fn start(args: &[&str]) -> StartContext {
     StartContext {
         program: "causeway".to_owned(),
-        args: args.iter().map(|word| (*word).to_owned()).collect(),
+        args: args.iter().map(Into::into).collect(),
         commands: COMMANDS,
         ..StartContext::default()
     }

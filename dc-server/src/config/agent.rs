@@ -288,6 +288,10 @@ impl AgentConfig {
 
 impl ConfigBuilder<'_> {
     pub(super) fn agent(&mut self) -> Option<AgentConfig> {
+        if let Err(error) = api::namespace::check("partition", self.text("partition").unwrap_or(""))
+        {
+            self.add_rule_violation(error.to_string());
+        }
         let datacenter = self.datacenter("datacenter");
         let addresses = self.addresses();
         let node_name = self.node_name();

@@ -9,7 +9,9 @@
 
 use std::{
     collections::BTreeMap,
-    env, fs,
+    env,
+    ffi::OsString,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -122,11 +124,10 @@ impl EnvironmentSources {
     }
 }
 
-/// Returns the variables of this process that are valid UTF-8.
+/// Returns the variables of this process. Bytes that are not UTF-8 become U+FFFD, which a configuration rejects.
 pub fn variables() -> BTreeMap<String, String> {
-    env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect()
+    let text = |bytes: OsString| bytes.to_string_lossy().into_owned();
+    env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
 }
 
 impl ConfigSources {

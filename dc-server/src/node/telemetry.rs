@@ -82,7 +82,7 @@ fn export_config(
     let authorities = match &options.ca_file {
         None => String::new(),
         Some(path) => fs::read(path)
-            .map(text::decode)
+            .map(text::decode_lossy)
             .with_context(|| format!("cannot read telemetry.otlp.ca_file {}", path.display()))?,
     };
     let own = [

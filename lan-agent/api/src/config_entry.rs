@@ -36,7 +36,7 @@ use crate::{
     go_json,
     http_route::{HeaderChanges, check_each},
     intention,
-    json_record::{FieldError, ObjectSchema, RecordFields, RecordFormat},
+    json_record::{FieldError, ObjectSchema, RecordFields, RecordFormat, repeated_keys},
 };
 
 /// Kind of the entries that define how a service is resolved.
@@ -141,6 +141,7 @@ impl ConfigEntryDefinition {
     pub fn parse(text: &str) -> Result<Self, RpcError> {
         let failed = |error| RpcError::Bad(format!("Request decode failed: {error}"));
         let value: Value = serde_json::from_str(text).map_err(failed)?;
+        repeated_keys::check(text).map_err(failed)?;
         Self::from_json(&value).map_err(|error| RpcError::Bad(error.to_string()))
     }
 

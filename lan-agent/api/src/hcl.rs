@@ -9,10 +9,10 @@
 //! block    := "{" item* "}"
 //! ```
 //!
-//! Repeated blocks become a list of objects, and a label becomes an object that contains its block.
-//! The last one of repeated values wins. Errors include line and column, but do not quote strings
-//! or words, which may be secrets. The nesting depth is limited, so that no input can exhaust the
-//! stack.
+//! Repeated blocks become a list of objects, with or without `=`, and a label becomes an object that
+//! contains its block. Of other repeated values, the last one wins. Errors include line and column, but
+//! do not quote strings or words, which may be secrets. The nesting depth is limited, so that no input
+//! can exhaust the stack.
 
 mod scanner;
 
@@ -55,6 +55,8 @@ pub struct Positions {
     pub keys: BTreeMap<String, TextPosition>,
     /// The opening brace of each block, in the order of the text.
     pub blocks: BTreeMap<String, Vec<TextPosition>>,
+    /// The first key whose value has replaced a different one.
+    pub repeated: Option<(String, TextPosition)>,
 }
 
 pub fn parse(text: &str) -> Result<Document, SyntaxError> {
@@ -85,9 +87,11 @@ impl HclParser<'_> {
                 Token::Identifier(key) | Token::Text(key) => {
                     self.path.push(key.clone());
                     self.positions.keys.entry(self.path.join(".")).or_insert(at);
-                    let (value, form) = self.item(depth)?;
+                    let value = self.item(depth)?;
                     self.path.pop();
-                    add(&mut items, key, value, form);
+                    if add(&mut items, &key, value).is_some_and(|lost| lost != items[&key]) {
+                        self.positions.repeated.get_or_insert((key, at));
+                    }
                 }
                 token => {
                     let expected = if close == Token::End { "a key" } else { "a key or \"}\"" };
@@ -98,19 +102,19 @@ impl HclParser<'_> {
     }
 
     /// Parses what follows a key.
-    fn item(&mut self, depth: usize) -> Result<(Value, ItemForm), SyntaxError> {
+    fn item(&mut self, depth: usize) -> Result<Value, SyntaxError> {
         let (at, token) = self.scanner.next()?;
         match token {
             Token::Equals => {
                 let (at, token) = self.scanner.next()?;
-                Ok((self.value(at, token, depth)?, ItemForm::Value))
+                self.value(at, token, depth)
             }
-            Token::BlockOpen => Ok((Value::Object(self.block(at, depth)?), ItemForm::Block)),
+            Token::BlockOpen => Ok(Value::Object(self.block(at, depth)?)),
             Token::Identifier(label) | Token::Text(label) => {
                 self.path.push(label.clone());
                 let inner = self.labelled_block(depth)?;
                 self.path.pop();
-                Ok((Value::Object(Map::from_iter([(label, inner)])), ItemForm::Block))
+                Ok(Value::Object(Map::from_iter([(label, inner)])))
             }
             token => Err(unexpected(at, "\"=\", a label or \"{\"", &token)),
         }
@@ -184,23 +188,14 @@ impl HclParser<'_> {
     }
 }
 
-/// How an item was written. Repeated blocks are combined; repeated values replace each other.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum ItemForm {
-    Value,
-    Block,
-}
-
-fn add(items: &mut Map<String, Value>, key: String, value: Value, form: ItemForm) {
-    match (form, items.get_mut(&key)) {
-        (ItemForm::Block, Some(Value::Array(blocks))) => blocks.push(value),
-        (ItemForm::Block, Some(first @ Value::Object(_))) => {
-            *first = Value::Array(vec![first.take(), value]);
-        }
-        _ => {
-            items.insert(key, value);
-        }
+/// Adds a block to the earlier blocks with its key. Any other value replaces the earlier one, which is returned.
+fn add(items: &mut Map<String, Value>, key: &str, value: Value) -> Option<Value> {
+    match items.get_mut(key).filter(|_| value.is_object()) {
+        Some(Value::Array(blocks)) => blocks.push(value),
+        Some(first @ Value::Object(_)) => *first = Value::Array(vec![first.take(), value]),
+        _ => return items.insert(key.to_owned(), value),
     }
+    None
 }
 
 fn unexpected(at: TextPosition, expected: &str, found: &Token) -> SyntaxError {

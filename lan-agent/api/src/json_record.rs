@@ -13,6 +13,7 @@
 
 pub mod ignored;
 pub mod limits;
+pub mod repeated_keys;
 
 mod schema;
 pub mod spelling;
@@ -30,7 +31,7 @@ use self::{
     ignored::{IgnoredFields, Place},
     spelling::normalized,
 };
-use crate::catalog::Text;
+use crate::{catalog::Text, namespace};
 
 /// Where a record comes from, which determines what is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -163,6 +164,9 @@ impl<'a> RecordFields<'a> {
 
     /// Rejects the fields that were not taken, except for the `known` ones. The catalog ignores them instead.
     pub fn finish(mut self, known: &[&str]) -> Result<(), FieldError> {
+        for (written, value) in self.remaining.values() {
+            namespace::check_field(written, value)?;
+        }
         if self.format == RecordFormat::Catalog {
             self.ignore_rest(known);
             return Ok(());

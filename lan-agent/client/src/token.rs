@@ -29,7 +29,7 @@ pub(crate) fn hint(request: &HeaderMap) -> &'static str {
 /// Reads a secret from a file, without the surrounding white space that editors add.
 pub fn read_file(path: &str) -> anyhow::Result<String> {
     let text = fs::read(path)
-        .map(text::decode)
+        .and_then(text::decode)
         .with_context(|| format!("Error loading token file {path}"))?;
     match text.trim() {
         "" => bail!("Error loading token file {path}: it is empty"),

@@ -57,7 +57,7 @@ pub fn read(path: &Path, len_max: u64) -> io::Result<Option<Vec<u8>>> {
 /// Reads a file with a JSON value; the default value if there is none.
 pub fn read_json<T: DeserializeOwned + Default>(path: &Path, len_max: u64) -> io::Result<T> {
     match read(path, len_max)? {
-        Some(content) => Ok(serde_json::from_str(&text::decode(content))?),
+        Some(content) => Ok(serde_json::from_str(&text::decode(content)?)?),
         None => Ok(T::default()),
     }
 }

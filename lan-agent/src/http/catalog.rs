@@ -52,7 +52,7 @@ pub(super) async fn deregister(mut cx: RequestContext) -> ApiResult {
 /// Sends the operation to the datacenter from the body, or else from the parameters.
 async fn write(cx: RequestContext, dc: Text, operation: Operation) -> ApiResult {
     let dc = if dc.is_empty() { None } else { Some(Datacenter::new(&*dc)?) };
-    cx.guard_datacenter(dc.as_ref())?;
+    cx.guard_destination(dc.as_ref())?;
     // As in Consul, the body takes precedence.
     if let (Some(dc), Some(other)) = (&dc, cx.query.get("dc"))
         && !other.eq_ignore_ascii_case(dc.as_str())

@@ -14,9 +14,10 @@ use super::{
     access::ListFilter,
     context::RequestContext,
     error::RequestError,
+    go_json,
     lookup::filter,
     reply::{ApiReply, ApiResult},
-    services::read_json,
+    services::{read_json, receive},
 };
 use crate::{
     agent::registrations::check_permission,
@@ -86,7 +87,9 @@ pub(super) async fn deregister(cx: RequestContext) -> ApiResult {
 /// `PUT /v1/agent/check/update/:id` with `{"Status": "passing", "Output": ""}`.
 pub(super) async fn update(mut cx: RequestContext) -> ApiResult {
     let id = cx.path_end()?;
-    let value = read_json(&mut cx).await?;
+    // A check must not fail because a program has printed its output in another encoding.
+    let body = receive(&mut cx).await?;
+    let value = go_json::value(String::from_utf8_lossy(&body).as_bytes())?;
     let mut fields = RecordFields::new(&value, RecordFormat::Agent)?.reporting_to(&cx.ignored);
     let status = fields.text("status")?;
     let output = fields.text("output")?.to_string();

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use api::{
-    acl::{Authorizer, Secret},
+    acl::{Authorizer, DefaultPolicy, Secret},
     catalog::{CatalogLookup, Text},
     json_record::ignored::{DATACENTER, IgnoredFields},
     rpc::{
@@ -137,6 +137,19 @@ impl HttpState {
             logged_failures: LoggedWarnings::new(Instant::now(), FAILURE_LOG_PERIOD),
         }
     }
+
+    /// Rejects the pages of other websites. They have no token, so ACLs that demand one are protection enough.
+    pub(super) fn check_host(&self, headers: &HeaderMap) -> Result<(), RequestError> {
+        let config = &self.agent.config;
+        let demands_token = || {
+            config.acl.enabled
+                && config.acl.default_policy == DefaultPolicy::Deny
+                && config.tokens.current().default.is_empty()
+        };
+        self.origins
+            .check_host(headers)
+            .or_else(|refusal| demands_token().then_some(()).ok_or(refusal))
+    }
 }
 
 impl RequestContext {
@@ -199,15 +212,17 @@ impl RequestContext {
         Ok(dc.filter(|dc| *dc != self.agent.config.me.dc))
     }
 
-    /// Fails if an ignored field or parameter names another datacenter than the one that gets the request. That is
-    /// `in_body`, or else the one in the parameters, or else the local one.
-    pub(super) fn guard_datacenter(
+    /// Fails if an ignored field or parameter names a namespace, or another datacenter than the one that gets the
+    /// request. That is `in_body`, or else the one in the parameters, or else the local one.
+    pub(super) fn guard_destination(
         &self,
         in_body: Option<&Datacenter>,
     ) -> Result<(), RequestError> {
         if self.ignored.is_empty() {
             return Ok(());
         }
+        self.ignored.guard_namespace()?;
+
         let in_query = self.query.get("dc").filter(|dc| !dc.is_empty());
         let named = in_body.map(Datacenter::as_str).or(in_query);
         let dc = named.unwrap_or(self.agent.config.me.dc.as_str());

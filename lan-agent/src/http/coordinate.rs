@@ -57,7 +57,7 @@ pub(super) async fn update(mut cx: RequestContext) -> ApiResult {
     }
     coordinate.validate().map_err(|error| RequestError::bad_request(error.to_string()))?;
     let dc = (!datacenter.is_empty()).then(|| Datacenter::new(datacenter)).transpose()?;
-    cx.guard_datacenter(dc.as_ref())?;
+    cx.guard_destination(dc.as_ref())?;
     cx.call_in(dc, Operation::CoordinateUpdate(CoordinateUpdate { node, coordinate })).await?;
     Ok(ApiReply::empty())
 }

@@ -3,7 +3,11 @@
 
 use std::sync::Arc;
 
-use api::rpc::span::{RequestSpan, SpanContext, SpanResult, SpanSubject};
+use api::{
+    json_record::FieldError,
+    namespace,
+    rpc::span::{RequestSpan, SpanContext, SpanResult, SpanSubject},
+};
 use axum::{
     body::Body,
     extract::{MatchedPath, Request},
@@ -111,11 +115,23 @@ async fn handle(endpoint: Endpoint, state: Arc<HttpState>, cx: RequestContext) -
 fn check_rules(state: &HttpState, cx: &RequestContext, path: &str) -> Result<(), RequestError> {
     let method = &cx.parts.method;
     state.rules.check(method, path, cx.peer())?;
+    state.check_host(&cx.parts.headers)?;
+    check_namespace(cx)?;
     if !is_read(method) {
         state.origins.sender(&cx.parts.headers)?;
         write_params::check(cx, path)?;
     }
     access::check_enabled(&state.agent, path)
+}
+
+fn check_namespace(cx: &RequestContext) -> Result<(), FieldError> {
+    for name in ["x-consul-namespace", "x-consul-partition"] {
+        if let Some(value) = find_header(&cx.parts.headers, name) {
+            namespace::check(name, &String::from_utf8_lossy(value.as_bytes()))?;
+        }
+    }
+    let mut selectors = cx.query.pairs().filter(|(name, _)| matches!(*name, "ns" | "partition"));
+    selectors.try_for_each(|(name, value)| namespace::check(name, value))
 }
 
 /// Starts the span of a request for the export of traces. Its parent is the client's span, if the request has a

@@ -1,7 +1,5 @@
-//! Decodes JSON bodies as leniently as Go: only the first value counts, invalid UTF-8 is replaced,
-//! and the case of field names does not matter.
-
-use std::borrow::Cow;
+//! Decodes JSON bodies as leniently as Go: only the first value counts, and the case of field names does not
+//! matter. Unlike Go, rejects text that is not UTF-8, because different names would become the same.
 
 use api::json_record::{
     ignored::{IgnoredFields, Place},
@@ -19,22 +17,15 @@ use super::{context::RequestContext, error::RequestError};
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Returns the text of the first value.
-pub(super) fn first_value(body: &[u8]) -> Result<Cow<'_, str>, RequestError> {
-    let text = String::from_utf8_lossy(body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body));
-    let mut values = Deserializer::from_str(&text);
+pub(super) fn first_value(body: &[u8]) -> Result<&str, RequestError> {
+    let text = str::from_utf8(body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body))
+        .map_err(|error| decode_error(format!("{error}: send the body as UTF-8")))?;
+    let mut values = Deserializer::from_str(text);
     match IgnoredAny::deserialize(&mut values) {
-        Ok(IgnoredAny) => {}
-        Err(_) if text.trim_ascii().is_empty() => return Err(decode_error("EOF")),
-        Err(error) => return Err(decode_error(error)),
+        Ok(IgnoredAny) => Ok(&text[..values.into_iter::<IgnoredAny>().byte_offset()]),
+        Err(_) if text.trim_ascii().is_empty() => Err(decode_error("EOF")),
+        Err(error) => Err(decode_error(error)),
     }
-    let len = values.into_iter::<IgnoredAny>().byte_offset();
-    Ok(match text {
-        Cow::Borrowed(text) => Cow::Borrowed(&text[..len]),
-        Cow::Owned(mut text) => {
-            text.truncate(len);
-            Cow::Owned(text)
-        }
-    })
 }
 
 /// Reads the body of a request. `setting` explains the limit in 413 responses.
@@ -46,8 +37,8 @@ pub(super) async fn read_body(
     value(&cx.receive_body(len_max, setting).await?)
 }
 
-fn value(body: &[u8]) -> Result<Value, RequestError> {
-    serde_json::from_str(&first_value(body)?).map_err(decode_error)
+pub(super) fn value(body: &[u8]) -> Result<Value, RequestError> {
+    serde_json::from_str(first_value(body)?).map_err(decode_error)
 }
 
 /// Decodes an object, or a list of objects, whose type accepts field names in lower case. Null counts as missing.
@@ -110,7 +101,6 @@ mod tests {
             (b"{\"a\": 1} trailing", "{\"a\": 1}"),
             (b"{} {}", "{}"),
             (b"\xef\xbb\xbf{}", "{}"),
-            (b"{\"a\":\"\xff\"}\n", "{\"a\":\"\u{fffd}\"}"),
         ] {
             assert_eq!(first_value(body).unwrap(), expected);
         }
@@ -118,6 +108,12 @@ mod tests {
             assert_eq!(first_value(body).unwrap_err().text, "Request decode failed: EOF");
         }
         assert!(first_value(b"{\"a\"").is_err());
+    }
+
+    #[test]
+    fn text_that_is_not_utf8_is_rejected() {
+        let error = first_value(b"{\"Name\": \"K\xf6ln\"}").unwrap_err();
+        assert!(error.text.ends_with("send the body as UTF-8"), "{}", error.text);
     }
 
     #[test]

@@ -36,7 +36,7 @@ pub(super) async fn authorize(mut cx: RequestContext) -> ApiResult {
         go_json::decode(&body, &["resource", "segment", "access"], &cx.ignored)?;
     // The answer would be about another name, or about the tokens of another datacenter.
     cx.ignored.guard(&["segment"], &serde_json::Value::Null)?;
-    cx.guard_datacenter(None)?;
+    cx.guard_destination(None)?;
     if requested.len() > PERMISSIONS_MAX {
         let text = format!("More than {PERMISSIONS_MAX} permissions in one request");
         return Err(RequestError::new(StatusCode::BAD_REQUEST, text));

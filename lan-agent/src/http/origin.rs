@@ -1,23 +1,22 @@
-//! Rejects changes that other websites make through the browser of an operator.
+//! Rejects requests that other websites make through the browser of an operator.
 //!
 //! A browser can often reach agents that the server of a website cannot. Without ACLs, that would be
 //! enough to change everything:
 //!
-//! | request of a website | how to recognize it |
-//! | --- | --- |
-//! | a form or script of its page | `Sec-Fetch-Site`, or an `Origin` that is not the `Host` |
-//! | DNS rebinding: the name of the website now resolves to the agent | a name in `Origin` that may belong to anyone |
+//! | request of a website | it can | how to recognize it |
+//! | --- | --- | --- |
+//! | a form or script of its page | write | `Sec-Fetch-Site`, or an `Origin` that is not the `Host` |
+//! | DNS rebinding: the name of the website now resolves to the agent | read and write | a browser's request with a `Host` that may belong to anyone |
 //!
-//! Websites cannot change these headers. Programs such as curl do not send them. A page that was loaded
-//! with HTTPS is safe from rebinding, and so is one from another port than the agent's, because there
-//! is a proxy between them.
+//! Websites can neither change `Sec-Fetch-*`, `Origin` and `Host`, nor remove `Accept-Language`. Programs
+//! such as curl only send `Host`. A page that was loaded with HTTPS is safe from rebinding, because the
+//! agent has no certificate for the name of the website.
 
 use std::net::IpAddr;
 
-use api::acl::DefaultPolicy;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header, uri::Authority};
 
-use super::{error::RequestError, listen::BoundAddress};
+use super::{context::find_header, error::RequestError, listen::BoundAddress};
 use crate::agent::Agent;
 
 /// Top-level domains that nobody can register.
@@ -38,12 +37,11 @@ pub(super) enum Sender {
 pub(super) struct OriginRules {
     /// The value of `Access-Control-Allow-Origin` in responses; empty if there is none.
     permitted: String,
-    /// Whether changes are possible without a token.
-    is_open: bool,
     node: String,
     /// The DNS domains of the agent.
     domains: Vec<String>,
-    ports: Vec<u16>,
+    /// Whether the agent itself listens on the default port of HTTP. Otherwise, a proxy does.
+    has_default_port: bool,
 }
 
 impl OriginRules {
@@ -55,26 +53,22 @@ impl OriginRules {
     ) -> Self {
         let mut headers = response_headers.iter();
         let permitted = headers.find(|(name, _)| *name == header::ACCESS_CONTROL_ALLOW_ORIGIN);
-        let acl = &agent.config.acl;
-        let port = |address: &BoundAddress| match address {
-            BoundAddress::Http(address) | BoundAddress::Https(address) => Some(address.port()),
-            BoundAddress::Unix(_) => None,
-        };
+        let is_default =
+            |address: &BoundAddress| matches!(address, BoundAddress::Http(at) if at.port() == 80);
         Self {
             permitted: permitted
                 .and_then(|(_, value)| value.to_str().ok())
                 .unwrap_or("")
                 .to_owned(),
-            is_open: !acl.enabled || acl.default_policy == DefaultPolicy::Allow,
             node: agent.config.me.name.to_string(),
             domains: domains.iter().map(|domain| domain.to_lowercase()).collect(),
-            ports: listening.iter().filter_map(port).collect(),
+            has_default_port: listening.iter().any(is_default),
         }
     }
 
     /// Tells what sent a request that changes something. Fails for websites that may not.
     pub(super) fn sender(&self, headers: &HeaderMap) -> Result<Sender, RequestError> {
-        let text = |name: &str| headers.get(name).and_then(|it| it.to_str().ok()).unwrap_or("");
+        let text = |name| header_text(headers, name);
         let site = text("sec-fetch-site");
         let origin = text("origin");
         let url = origin.parse::<Uri>().ok().filter(|url| url.scheme().is_some());
@@ -86,32 +80,57 @@ impl OriginRules {
             "" => is_host(text("host")) || is_host(text("x-forwarded-host")),
             site => site == "same-origin",
         };
-        let is_permitted =
-            self.permitted == "*" || (self.permitted == origin && !origin.is_empty());
-        match (is_own_page, is_permitted) {
-            (true, false) if url.is_some_and(|url| self.may_be_rebound(&url)) => {
-                Err(rebound(origin))
-            }
+        match (is_own_page, self.is_permitted(origin)) {
             (true, _) => Ok(Sender::OwnPage),
             (false, true) => Ok(Sender::PermittedSite),
             (false, false) => Err(other_site(origin)),
         }
     }
 
-    /// Tells whether a page may have been loaded from a server that had the same name before.
-    fn may_be_rebound(&self, page: &Uri) -> bool {
-        let host = page.host().unwrap_or_default().trim_end_matches('.').to_lowercase();
-        let ip: Result<IpAddr, _> = host.trim_matches(['[', ']']).parse();
-        let own_domains = self.domains.iter().map(String::as_str);
-        let is_private = ip.is_ok()
-            || !host.contains('.')
-            || host.eq_ignore_ascii_case(&self.node)
-            || PRIVATE_DOMAINS.into_iter().chain(own_domains).any(|domain| is_below(&host, domain));
-        self.is_open
-            && page.scheme_str() == Some("http")
-            && self.ports.contains(&page.port_u16().unwrap_or(80))
-            && !is_private
+    /// Fails for a page that may have been loaded from another server with the same name.
+    pub(super) fn check_host(&self, headers: &HeaderMap) -> Result<(), RequestError> {
+        if !is_from_plain_page(headers) {
+            return Ok(());
+        }
+        let host = header_text(headers, "host");
+        let origin = format!("http://{host}");
+        let is_trusted = host.parse().is_ok_and(|host| self.is_trusted(&host));
+        if is_trusted || self.is_permitted(&origin) { Ok(()) } else { Err(rebound(&origin)) }
     }
+
+    fn is_permitted(&self, origin: &str) -> bool {
+        self.permitted == "*" || (self.permitted == origin && !origin.is_empty())
+    }
+
+    /// Any port but that of a proxy may lead straight to the agent, for example as the published port of a container.
+    fn is_trusted(&self, host: &Authority) -> bool {
+        let is_proxy = host.port_u16().unwrap_or(80) == 80 && !self.has_default_port;
+        let name = host.host().trim_end_matches('.').to_lowercase();
+        let own_domains = self.domains.iter().map(String::as_str);
+        is_proxy
+            || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || !name.contains('.')
+            || name.eq_ignore_ascii_case(&self.node)
+            || PRIVATE_DOMAINS.into_iter().chain(own_domains).any(|domain| is_below(&name, domain))
+    }
+}
+
+/// Tells whether a browser has sent a request for a page without HTTPS.
+fn is_from_plain_page(headers: &HeaderMap) -> bool {
+    let has = |name| find_header(headers, name).is_some();
+    match find_header(headers, "origin") {
+        Some(origin) => origin.as_bytes().starts_with(b"http:"),
+        // A read has no origin. Browsers only send `Sec-Fetch-Mode` with HTTPS. `fetch` of Node.js always sends it.
+        None => {
+            let is_browser =
+                has("accept-language") || header_text(headers, "user-agent").contains("Gecko");
+            is_browser && !has("sec-fetch-mode")
+        }
+    }
+}
+
+fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+    find_header(headers, name).and_then(|value| value.to_str().ok()).unwrap_or("")
 }
 
 /// Tells whether a page was loaded from the host in a header. Either may omit the default port. Of a
@@ -147,8 +166,8 @@ fn rebound(origin: &str) -> RequestError {
     RequestError::new(
         StatusCode::FORBIDDEN,
         format!(
-            "Nothing was changed: {origin} may be another website, because ACLs do not protect this \
-             agent and its name can belong to anyone. Use the IP address of the agent or HTTPS, or set \
+            "Access denied: {origin} may be another website, because its name can belong to anyone and \
+             this agent permits requests without a token. Use the IP address of the agent or HTTPS, or set \
              Access-Control-Allow-Origin = \"{origin}\" in http_config.response_headers"
         ),
     )
@@ -161,18 +180,21 @@ mod tests {
     fn rules() -> OriginRules {
         OriginRules {
             permitted: String::new(),
-            is_open: true,
             node: "n1.example".to_owned(),
             domains: vec!["sd.example".to_owned()],
-            ports: vec![8500],
+            has_default_port: false,
         }
     }
 
-    fn sender(rules: &OriginRules, headers: &[(&'static str, &str)]) -> Result<Sender, StatusCode> {
-        let headers = headers.iter().map(|(name, value)| {
+    fn header_map(headers: &[(&'static str, &str)]) -> HeaderMap {
+        let header = |(name, value): &(&'static str, &str)| {
             (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
-        });
-        rules.sender(&headers.collect()).map_err(|error| error.status)
+        };
+        headers.iter().map(header).collect()
+    }
+
+    fn sender(rules: &OriginRules, headers: &[(&'static str, &str)]) -> Result<Sender, StatusCode> {
+        rules.sender(&header_map(headers)).map_err(|error| error.status)
     }
 
     #[test]
@@ -227,22 +249,33 @@ mod tests {
 
     #[test]
     fn names_that_may_belong_to_anyone_are_rejected() {
-        let open = |host: &str, scheme: &str, rules: &OriginRules| {
-            let origin = format!("{scheme}://{host}");
-            sender(rules, &[("host", host), ("origin", &origin)]).is_ok()
+        let passes = |rules: &OriginRules, host: &str, others: &[(&'static str, &str)]| {
+            rules.check_host(&header_map(&[&[("host", host)], others].concat())).is_ok()
         };
+        let read = [("accept-language", "")];
         for host in [
             "other.example:8500",
             "Other.Example.:8500",
             "10.0.0.1.other.example:8500",
             "othersd.example:8500",
+            // The published port of a container.
+            "other.example:18500",
         ] {
-            assert!(!open(host, "http", &rules()), "{host}");
-            assert!(open(host, "https", &rules()), "{host}");
-            assert!(open(host, "http", &OriginRules { is_open: false, ..rules() }), "{host}");
-            let permitted = format!("http://{host}");
-            assert!(open(host, "http", &OriginRules { permitted, ..rules() }), "{host}");
+            let plain = format!("http://{host}");
+            for browser in [read, [("origin", &plain)], [("user-agent", "(KHTML, like Gecko)")]] {
+                assert!(!passes(&rules(), host, &browser), "{host} {browser:?}");
+                let permitting = OriginRules { permitted: plain.clone(), ..rules() };
+                assert!(passes(&permitting, host, &browser), "{host} {browser:?}");
+            }
+            assert!(passes(&rules(), host, &[("user-agent", "curl/8")]), "{host}");
+            assert!(passes(&rules(), host, &[("origin", &format!("https://{host}"))]), "{host}");
+            assert!(passes(&rules(), host, &[read[0], ("sec-fetch-mode", "cors")]), "{host}");
         }
+        assert!(!passes(
+            &OriginRules { has_default_port: true, ..rules() },
+            "other.example",
+            &read
+        ));
         for host in [
             "10.0.0.1:8500",
             "[::1]:8500",
@@ -254,7 +287,7 @@ mod tests {
             // A proxy.
             "consul.example",
         ] {
-            assert!(open(host, "http", &rules()), "{host}");
+            assert!(passes(&rules(), host, &read), "{host}");
         }
     }
 

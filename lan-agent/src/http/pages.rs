@@ -89,7 +89,8 @@ async fn respond(
 ) -> Response<Body> {
     let (parts, body) = request.into_parts();
     // Pages change data only through the API, which applies the rules for changes.
-    if let Err(refusal) = state.rules.check_page(parts.uri.path()) {
+    let permitted = state.rules.check_page(parts.uri.path());
+    if let Err(refusal) = permitted.and_then(|()| state.check_host(&parts.headers)) {
         return (refusal.status, refusal.text.into_owned()).into_response();
     }
     let len_max = (FORM_LEN_PER_BYTE * state.bounds.value_len_max).max(FORM_LEN_MIN);

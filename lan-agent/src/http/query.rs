@@ -122,7 +122,7 @@ async fn read_body(cx: &mut RequestContext) -> Result<Text, RequestError> {
     let setting = "The limit for prepared queries is not configurable.";
     let query = cx.receive_json(BODY_LEN_MAX, setting).await?;
     PreparedQueryDefinition::check_fields(&query, &cx.ignored)?;
-    cx.guard_datacenter(None)?;
+    cx.guard_destination(None)?;
     Ok(query)
 }
 

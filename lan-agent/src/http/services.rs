@@ -8,6 +8,7 @@ use api::{
     rpc::{RpcError, operation::VALUE_LEN_MAX},
 };
 use axum::http::{HeaderName, HeaderValue, StatusCode, header::ACCEPT};
+use bytes::Bytes;
 use primitives::boolean;
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
@@ -17,7 +18,7 @@ use super::{
     checks::check_json,
     context::{RequestContext, parse_wait},
     error::RequestError,
-    go_json::read_body,
+    go_json,
     lookup::filter,
     reply::{ApiReply, ApiResult},
 };
@@ -223,7 +224,11 @@ fn health_json(
 }
 
 pub(super) async fn read_json(cx: &mut RequestContext) -> Result<Value, RequestError> {
-    read_body(cx, cx.bounds.value_len_max.max(VALUE_LEN_MAX), BODY_SETTING).await
+    go_json::value(&receive(cx).await?)
+}
+
+pub(super) async fn receive(cx: &mut RequestContext) -> Result<Bytes, RequestError> {
+    cx.receive_body(cx.bounds.value_len_max.max(VALUE_LEN_MAX), BODY_SETTING).await
 }
 
 fn maintenance(cx: &RequestContext) -> Result<(bool, String), RequestError> {

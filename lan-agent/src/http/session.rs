@@ -85,7 +85,7 @@ pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
     } else {
         go_json::decode(&body, &FIELDS, &cx.ignored)?
     };
-    cx.guard_datacenter(None)?;
+    cx.guard_destination(None)?;
     body.guard(&cx.ignored)?;
     cx.answer_call(Operation::SessionCreate(body.into_definition(origin)?)).await
 }

@@ -10,6 +10,7 @@ mod config;
 mod coordinates;
 mod limits;
 mod listeners;
+mod namespaces;
 
 use std::time::Duration;
 
@@ -624,4 +625,19 @@ proptest! {
             assert_eq!(rig.client.get("/v1/kv/a").await.status, 200);
         });
     }
+}
+
+#[tokio::test]
+async fn a_page_whose_name_was_rebound_to_the_agent_cannot_read() {
+    let fixture = HttpFixture::start(FakeRpcClient::answering(found(meta(1), "[]")));
+    let host = ("host", "www.example.com:8500");
+    for path in ["/v1/kv/?recurse", "/v1/snapshot", "/v1/agent/self"] {
+        let response =
+            fixture.client.send("GET", path, &[host, ("accept-language", "en")], "").await;
+        assert_eq!(response.status, 403, "{path}");
+    }
+    assert_eq!(fixture.fake.count(), 0);
+
+    let of_program = fixture.client.send("GET", "/v1/kv/?recurse", &[host], "").await;
+    assert_eq!(of_program.status, 200);
 }

@@ -26,7 +26,7 @@ pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
     let setting = "It is set by limits.txn_max_req_len.";
     let body = cx.receive_body(cx.bounds.txn_len_max, setting).await?;
     let parsed = parse(&body, &cx.ignored)?;
-    cx.guard_datacenter(None)?;
+    cx.guard_destination(None)?;
     let ops = match parsed {
         ParsedTxn::Ops(ops) => ops,
         ParsedTxn::Rejected(errors) => {

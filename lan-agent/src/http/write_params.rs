@@ -16,7 +16,7 @@ use super::{context::RequestContext, error::RequestError};
 const OF_DATACENTER: [&str; 2] = ["dc", "datacenter"];
 
 /// The parameters that client libraries add to any request.
-const ROUTINE: [&str; 11] = [
+const ROUTINE: [&str; 12] = [
     "token",
     "pretty",
     "stale",
@@ -26,6 +26,7 @@ const ROUTINE: [&str; 11] = [
     "index",
     "wait",
     "ns",
+    "partition",
     "import",
     "_",
 ];
@@ -109,7 +110,7 @@ pub(super) fn check(cx: &RequestContext, path: &str) -> Result<(), RequestError>
     for name in params.guarded {
         cx.ignored.guard(&[name], &cx.query.get(name).map_or(Value::Null, value))?;
     }
-    if params.prefix == CATALOG { Ok(()) } else { cx.guard_datacenter(None) }
+    if params.prefix == CATALOG { Ok(()) } else { cx.guard_destination(None) }
 }
 
 /// Returns the value of a parameter. One without a value is a switch that is on.

@@ -2,7 +2,6 @@
 
 use anyhow::{Context, bail, ensure};
 use api::token_name::TokenName;
-use primitives::text;
 use serde_json::json;
 
 use crate::{CliCommand, Invocation, flags::ArgumentCount, response::ReadResponse, usage_error};
@@ -35,7 +34,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         name => TokenName::parse(name),
     };
     let token = token.with_context(|| usage_error(format!("Unknown token type {name:?}")))?;
-    let secret = text::decode(call.read_data(argument)?);
+    let secret = call.read_text(argument)?;
     // An empty argument removes the token, an empty file is a mistake.
     ensure!(argument.is_empty() || !secret.trim().is_empty(), "{argument} contains no token");
     call.client()?

@@ -1,7 +1,6 @@
 //! `acl bootstrap`
 
 use anyhow::ensure;
-use primitives::text;
 use serde_json::{Value, json};
 
 use super::{kinds, output};
@@ -25,7 +24,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let secret = match call.args.positional.first() {
         None => None,
         Some(path) if path == "-" => {
-            let secret = text::decode(call.read_data(path)?).trim().to_owned();
+            let secret = call.read_text(path)?.trim().to_owned();
             ensure!(!secret.is_empty(), "standard input does not contain a secret");
             Some(secret)
         }

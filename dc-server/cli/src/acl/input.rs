@@ -1,7 +1,6 @@
 //! Flags of `create` and `update`, and the record that they describe.
 
 use anyhow::{Context, bail, ensure};
-use primitives::text;
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -72,10 +71,10 @@ fn value(call: &mut Invocation<'_>, field: &Field, flag: &str) -> anyhow::Result
         FieldValue::Boolean => Value::Bool(call.args.is_set(flag)),
         FieldValue::Texts => call.args.values(flag).filter(|text| !text.is_empty()).collect(),
         FieldValue::Variables => lists::variables(call.args, flag)?.into(),
-        FieldValue::Document => text::decode(call.read_data(argument)?).into(),
-        FieldValue::Secret => text::decode(call.read_data(argument)?).trim().into(),
+        FieldValue::Document => call.read_text(argument)?.into(),
+        FieldValue::Secret => call.read_text(argument)?.trim().into(),
         FieldValue::Json => {
-            let json: Value = serde_json::from_str(&text::decode(call.read_data(argument)?))?;
+            let json: Value = serde_json::from_str(&call.read_text(argument)?)?;
             ensure!(json.is_object(), "expected a JSON object");
             json
         }

@@ -150,5 +150,5 @@ fn read_token(file: &str) -> anyhow::Result<String> {
 
 fn read(file: &Path) -> anyhow::Result<Option<String>> {
     let bytes = files::read(file, FILE_LEN_MAX);
-    Ok(bytes.with_context(|| format!("cannot read {}", file.display()))?.map(text::decode))
+    Ok(bytes.with_context(|| format!("cannot read {}", file.display()))?.map(text::decode_lossy))
 }

@@ -84,8 +84,8 @@ fn from_files(call: &mut Invocation<'_>) -> anyhow::Result<Vec<Value>> {
         "-allow and -deny cannot be combined with -file: set Action in the file"
     );
     let read_file = |path: &String| {
-        let data = call.read_data(&if path == "-" { path.clone() } else { format!("@{path}") })?;
-        let fields = serde_json::from_slice(&data);
+        let json = call.read_text(&if path == "-" { path.clone() } else { format!("@{path}") })?;
+        let fields = serde_json::from_str(&json);
         fields.map(Value::Object).with_context(|| format!("Error: {path} is not an intention"))
     };
     paths.iter().map(read_file).collect()

@@ -6,8 +6,8 @@
 
 use answers::kv::KvEntry;
 use anyhow::anyhow;
+use api::namespace;
 use api::wrapped_base64;
-use primitives::text;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -63,9 +63,9 @@ fn export(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 
 fn import(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let argument = call.required_argument("DATA")?;
-    let data = call.read_data(argument).map_err(|error| anyhow!("Error! {error:#}"))?;
-    let entries = parse_entries(&text::decode(data))
-        .map_err(|error| anyhow!("Cannot unmarshal data: {error}"))?;
+    let json = call.read_text(argument).map_err(|error| anyhow!("Error! {error:#}"))?;
+    let entries =
+        parse_entries(&json).map_err(|error| anyhow!("Cannot unmarshal data: {error}"))?;
     let prefix = call.args.text("prefix");
     let mut client = call.client()?;
     for entry in entries {
@@ -93,7 +93,8 @@ fn parse_entries(json: &str) -> serde_json::Result<Vec<ExportedKey>> {
     };
     let parse = |(at, entry): (usize, Value)| {
         let entry = with_plain_names(entry);
-        ExportedKey::deserialize(&entry).map_err(|error| {
+        let placed = namespace::check_fields(&entry).map_err(serde::de::Error::custom);
+        placed.and_then(|()| ExportedKey::deserialize(&entry)).map_err(|error| {
             let key = entry["key"].as_str().map(|key| format!(" (key {key})")).unwrap_or_default();
             serde::de::Error::custom(format!("entry {}{key}: {error}", at + 1))
         })

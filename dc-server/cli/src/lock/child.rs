@@ -7,6 +7,7 @@
 //! kernel would suspend it. Then only the program itself is stopped, and not its children.
 
 use std::{
+    ffi::{OsStr, OsString},
     io,
     io::IsTerminal,
     process::{ExitStatus, Stdio},
@@ -28,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ProgramSpec {
-    pub(super) args: Vec<String>,
+    pub(super) args: Vec<OsString>,
     /// Runs the arguments as one command line.
     pub(super) shell: Option<String>,
     pub(super) pass_stdin: bool,
@@ -58,7 +59,7 @@ impl LockChild {
         let mut command = match (&spec.shell, spec.args.split_first()) {
             (Some(shell), _) => {
                 let mut command: Command = programs::command(shell);
-                command.arg("-c").arg(spec.args.join(" "));
+                command.arg("-c").arg(spec.args.join(OsStr::new(" ")));
                 command
             }
             (None, Some((program, args))) => {

@@ -36,8 +36,9 @@ impl SetupDirectory {
     pub(super) fn open(call: &Invocation<'_>) -> anyhow::Result<(Self, Inventory)> {
         let name = call.required_argument("FILE")?;
         let path = call.working_dir.join(name);
-        let bytes = fs::read(&path).with_context(|| format!("cannot read {name}"))?;
-        let inventory = Inventory::parse(&text::decode(bytes)).with_context(|| name.to_owned())?;
+        let text = fs::read(&path).and_then(text::decode);
+        let text = text.with_context(|| format!("cannot read {name}"))?;
+        let inventory = Inventory::parse(&text).with_context(|| name.to_owned())?;
 
         let root = path.parent().expect("a readable file has a parent").to_owned();
         let lock = File::open(root.join("."))
@@ -114,7 +115,7 @@ impl SetupDirectory {
             read => read.with_context(|| format!("cannot read {name}"))?,
         };
         // The message of the parser could quote a secret.
-        serde_json::from_str(&text::decode(bytes)).map(Some).map_err(|error| {
+        serde_json::from_str(&text::decode(bytes).context(name.to_owned())?).map(Some).map_err(|error| {
             anyhow!(
                 "{name} is damaged in line {}, or comes from a later version: restore it from your \
                  copy, or upgrade this program",

@@ -42,7 +42,7 @@ impl Workstation {
         let args = [&["setup", "render"], flags, &["f.toml"]]
             .concat()
             .into_iter()
-            .map(str::to_owned)
+            .map(Into::into)
             .collect();
         let start =
             StartContext { args, working_dir: self.0.path().to_owned(), ..StartContext::default() };

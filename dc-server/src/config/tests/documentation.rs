@@ -21,7 +21,7 @@ fn configurations_in_the_documentation_are_valid_and_secure() {
     let dir = tempfile::tempdir().unwrap();
     let inventory = example(SETUP, "# federation.toml") + "pools = ['batch-']";
     fs::write(dir.path().join("federation.toml"), inventory).unwrap();
-    let args = ["setup", "render", "federation.toml"].map(str::to_owned).into();
+    let args = ["setup", "render", "federation.toml"].map(Into::into).into();
     let start = cli::StartContext { args, working_dir: dir.path().into(), ..Default::default() };
     cli::execute(&start, cli::Io::new(&mut io::empty(), &mut io::sink(), &mut io::stderr()));
 

@@ -101,3 +101,22 @@ fn failover_policy_is_parsed_and_validated() {
         assert!(error.contains(expected), "{body}: {error}");
     }
 }
+
+#[test]
+fn a_block_that_only_tunes_failover_or_practices_is_rejected_with_the_line_to_add() {
+    for (block, line) in [
+        ("failover { max_failing = \"30%\" }", "add min_healthy = 1"),
+        ("failover { hold_down = \"5s\" spill = false }", "add min_healthy = 1"),
+        ("failover { datacenters = [] }", "add min_healthy = 1"),
+        ("practice { exclude = [\"2026-12-24\"] }", "add interval = \"168h\""),
+    ] {
+        let error = built(&["-dev"], &[("a.hcl", block)]).unwrap_err().to_string();
+        assert!(error.contains(line), "{block}: {error}");
+    }
+}
+
+#[test]
+fn a_partition_is_rejected() {
+    let error = built(&["-dev"], &[("a.hcl", "partition = \"team-a\"")]).unwrap_err().to_string();
+    assert!(error.contains("no namespaces or partitions"), "{error}");
+}

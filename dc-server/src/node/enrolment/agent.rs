@@ -219,5 +219,5 @@ impl EnrolmentSource for AgentSource {
 
 fn read_jwt(file: &Path) -> io::Result<Secret> {
     let text = files::read(file, FILE_LEN_MAX)?.ok_or(io::ErrorKind::NotFound)?;
-    Ok(Secret::new(text::decode(text).trim()))
+    Ok(Secret::new(text::decode(text)?.trim()))
 }

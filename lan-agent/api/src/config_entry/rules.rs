@@ -1,11 +1,14 @@
 //! Validation rules for service-resolvers that involve more than one field.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Map, Value};
 
 use super::resolver::{ANY_SUBSET, ResolverTarget, ServiceResolver};
 use crate::{
+    catalog::Text,
     filter::{Filter, FilterSchema},
-    json_record::{FieldError, limits::check_count},
+    json_record::{FieldError, RecordFields, RecordFormat, limits::check_count},
 };
 
 /// Subset names are DNS labels.
@@ -92,6 +95,8 @@ fn check_failover(
     if subset != ANY_SUBSET {
         check_defined(subset, resolver)?;
     }
+    check_whole_numbers(entry)?;
+
     let is_empty = |value: &Value| value.as_array().is_some_and(Vec::is_empty);
     let has = |field: &str| entry.get(field).is_some_and(|value| !is_empty(value));
     let sources = ["Service", "ServiceSubset", "Datacenters"];
@@ -125,6 +130,15 @@ fn check_failover(
             let reason = "same as the failed instances: name another service, subset or datacenter";
             return Err(locate(at, "", FieldError::new(reason)));
         }
+    }
+    Ok(())
+}
+
+/// Lookups would cut off fractions, so the weights 0.9 and 0.1 would both be 0.
+fn check_whole_numbers(failover: &Value) -> Result<(), FieldError> {
+    let mut fields = RecordFields::new(failover, RecordFormat::Converted)?;
+    for name in ["weights", "normalsize"] {
+        fields.get::<BTreeMap<Text, u64>>(name)?;
     }
     Ok(())
 }

@@ -225,6 +225,16 @@ const MISTAKES: &[(&str, &str)] = &[
         r#"{"Redirect":{"SamenessGroup":"g"}}"#,
         "Redirect.SamenessGroup: sameness groups are not supported",
     ),
+    (
+        r#"{"Failover":{"*":{"Datacenters":["dc2"],"HoldDown":3600000}}}"#,
+        r#"Failover["*"].HoldDown: 3600000 has no unit: use "3600000s" for seconds"#,
+    ),
+    (r#"{"ConnectTimeout":15}"#, r#"ConnectTimeout: 15 has no unit: use "15s" for seconds"#),
+    (
+        r#"{"Failover":{"*":{"Datacenters":["dc2"],"Weights":{"dc1":0.9,"dc2":0.1}}}}"#,
+        r#"Failover["*"].Weights["dc1"]: expected a whole number that is not negative, found 0.9"#,
+    ),
+    (r#"{"Meta":{"version":1.10}}"#, r#"Meta["version"]: expected a string, found 1.1"#),
     (r#"{"Namespace":"n"}"#, "Namespace: namespaces are not supported"),
     (r#"{"Partition":"p"}"#, "Partition: partitions are not supported"),
     (
@@ -444,4 +454,11 @@ proptest! {
             Err(error) => prop_assert!(error.matches(": ").count() >= 2, "{}", error),
         }
     }
+}
+
+#[test]
+fn a_repeated_key_is_rejected() {
+    let text = r#"{"Kind":"service-resolver","Name":"web","Name":"api"}"#;
+    let error = ConfigEntryDefinition::parse(text).unwrap_err().to_string();
+    assert!(error.contains(r#""Name" is set twice"#), "{error}");
 }

@@ -18,6 +18,7 @@ use crate::{
         },
         ObjectSchema, RecordFields, RecordFormat,
     },
+    namespace,
 };
 
 /// Address that upstreams without `LocalBindAddress` listen on.
@@ -80,6 +81,9 @@ pub(super) fn read(
     kind: &str,
 ) -> Result<ServiceProxy, DefinitionError> {
     let mut config = fields.get::<RecordFields<'_>>("proxy")?.normalize(PROXY)?;
+    let upstreams = config.get("Upstreams").and_then(Value::as_array);
+    upstreams.into_iter().flatten().try_for_each(namespace::check_fields)?;
+
     // As in Consul, only agents fill in the default.
     if fields.format() != RecordFormat::Catalog {
         let upstreams = config.get_mut("Upstreams").and_then(Value::as_array_mut);

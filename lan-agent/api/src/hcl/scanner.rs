@@ -3,6 +3,7 @@
 //! Comments (`#`, `//`, `/* */`) and white space, including line breaks, only separate tokens. A
 //! string ends on its line, except within `${...}`, which is not interpreted.
 
+use primitives::text;
 use serde_json::Number;
 
 use super::{SyntaxError, TextPosition};
@@ -130,9 +131,7 @@ impl<'a> Scanner<'a> {
                 '\n' if braces == 0 => {
                     return Err(error(at, "the string is not closed with '\"' on its line"));
                 }
-                char::REPLACEMENT_CHARACTER => {
-                    return Err(error(here, "invalid character: save the file as UTF-8"));
-                }
+                char::REPLACEMENT_CHARACTER => return Err(error(here, text::DAMAGED)),
                 '$' if braces == 0 && self.peek() == Some('{') => {
                     self.advance();
                     braces = 1;
@@ -212,7 +211,10 @@ impl<'a> Scanner<'a> {
         }
         let mut lines: Vec<&str> = Vec::new();
         while !self.rest.is_empty() {
-            let line = self.take_while(|c| c != '\n');
+            let line = self.take_while(|c| !matches!(c, '\n' | char::REPLACEMENT_CHARACTER));
+            if self.peek() == Some(char::REPLACEMENT_CHARACTER) {
+                return Err(error(self.at, text::DAMAGED));
+            }
             if line.trim_start().trim_end_matches('\r') == anchor {
                 return Ok(heredoc_text(&lines, line, indented));
             }

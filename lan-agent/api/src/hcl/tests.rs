@@ -38,6 +38,14 @@ fn repeated_blocks_become_a_list() {
 }
 
 #[test]
+fn blocks_after_an_equals_sign_are_repeated_too() {
+    reads(
+        "a = { b = 1 } a = { c = 2 } a { d = 3 }",
+        expect![[r#"{"a":[{"b":1},{"c":2},{"d":3}]}"#]],
+    );
+}
+
+#[test]
 fn labels_become_nested_objects() {
     reads("a \"b\" c { d = 1 }", expect![[r#"{"a":{"b":{"c":{"d":1}}}}"#]]);
 }
@@ -97,6 +105,7 @@ fn errors_include_position_and_expected_token() {
     fails("a = \"\\q\"", expect![[r#"1:6: \q is not an escape: write \\ for a backslash"#]]);
     fails("a = 12x", expect![[r#"1:5: invalid number: put a string in double quotes"#]]);
     fails("a = \"K\u{fffd}ln\"", expect!["1:7: invalid character: save the file as UTF-8"]);
+    fails("a = <<EOF\nK\u{fffd}\nEOF", expect!["2:2: invalid character: save the file as UTF-8"]);
     fails("/* a", expect![[r#"1:1: the comment is not closed with "*/""#]]);
     fails(
         "a = <<EOF\nx",

@@ -21,6 +21,7 @@ use super::{
     FieldError,
     spelling::{normalized, resembles},
 };
+use crate::namespace;
 
 /// The names by which a request may mean its datacenter. `dc` is too short for [`resembles`], so its typos are listed.
 pub const DATACENTER: &[&str] = &["datacenter", "dc", "cd", "dcs"];
@@ -74,7 +75,9 @@ impl IgnoredFields {
         known: impl IntoIterator<Item = &'a str>,
     ) {
         let name = normalized(written);
-        if value.is_null() || ROUTINE.contains(&name.as_str()) {
+        let is_routine =
+            ROUTINE.contains(&name.as_str()) && namespace::check_field(written, value).is_ok();
+        if value.is_null() || is_routine {
             return;
         }
         let similar = known.into_iter().find(|known| resembles(&name, &normalized(known)));
@@ -105,6 +108,12 @@ impl IgnoredFields {
             Some(field) => Err(field.rejection()),
             None => Ok(()),
         }
+    }
+
+    /// Fails if an ignored field selects a [`namespace`].
+    pub fn guard_namespace(&self) -> Result<(), FieldError> {
+        let fields = self.0.lock();
+        fields.iter().try_for_each(|field| namespace::check_field(&field.written, &field.value))
     }
 
     /// Fails if any ignored field has a value.

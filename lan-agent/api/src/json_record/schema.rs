@@ -46,7 +46,7 @@ pub enum FieldType {
     Percent,
     /// Stored as text, such as `10s`.
     Duration,
-    /// The same, also if it is 0.
+    /// The same, also if it is 0. It always needs a unit, because no client of Consul sends it as nanoseconds.
     KeptDuration,
     /// Like [`FieldType::Duration`], but it may be negative, which turns the timeout off.
     Timeout,
@@ -157,6 +157,9 @@ impl FieldType {
             _ if value.json.is_null() => None,
             FieldType::KeptTextList => Some(json!(Vec::<Text>::from_json(value)?)),
             FieldType::KeptDuration if value.json == "" => None,
+            FieldType::KeptDuration if value.json.is_number() && value.json != 0 => {
+                return Err(value.missing_unit());
+            }
             FieldType::KeptDuration => Some(duration::format(Duration::from_json(value)?).into()),
             FieldType::Bool => Some(bool::from_json(value)?.into()),
             FieldType::Number => Some(u64::from_json(value)?.into()),

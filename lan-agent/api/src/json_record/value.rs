@@ -15,6 +15,9 @@ use crate::catalog::Text;
 /// Durations above this are rejected in converted records. Go's type ends at 292 years.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
+/// Clients in Go send durations as nanoseconds. A number below a millisecond comes from a person who has omitted the unit.
+const NANOS_MIN: f64 = 1e6;
+
 /// A JSON value with the format of its record.
 #[derive(Clone, Copy)]
 pub struct JsonField<'a> {
@@ -42,6 +45,18 @@ impl<'a> JsonField<'a> {
         FieldError::new(format!("expected {expected}, found {found}"))
     }
 
+    /// Creates the error for a number in place of a duration.
+    pub(super) fn missing_unit(self) -> FieldError {
+        let number = self.json.as_f64().unwrap_or_default();
+        FieldError::new(format!("{number} has no unit: use \"{number}s\" for seconds"))
+    }
+
+    /// Tells whether a number cannot be meant as nanoseconds.
+    fn lacks_unit(self) -> bool {
+        let is_small = self.json.as_f64().is_some_and(|nanos| 0.0 < nanos && nanos < NANOS_MIN);
+        self.format == RecordFormat::File || (self.format == RecordFormat::Converted && is_small)
+    }
+
     fn is_converted(self) -> bool {
         matches!(self.format, RecordFormat::Converted | RecordFormat::Stored)
     }
@@ -52,10 +67,11 @@ impl<'a> JsonField<'a> {
             Value::String(text) => {
                 self.limit(check_len(text, len_max)).map(|()| text.as_str().into())
             }
-            Value::Number(number) if self.is_converted() => {
-                Ok(number.as_f64().unwrap_or_default().to_string().into())
+            // A fraction has lost its spelling: the version 1.10 would become "1.1".
+            Value::Number(number) if self.is_converted() && !number.is_f64() => {
+                Ok(number.to_string().into())
             }
-            Value::Bool(flag) if self.is_converted() => Ok(u8::from(*flag).to_string().into()),
+            Value::Bool(flag) if self.is_converted() => Ok(flag.to_string().into()),
             _ => Err(self.mismatch("a string")),
         }
     }
@@ -64,14 +80,15 @@ impl<'a> JsonField<'a> {
         if self.format == RecordFormat::Stored { Ok(()) } else { checked }
     }
 
-    /// Returns a whole number that is not negative. In converted records, fractions are cut off.
+    /// Returns a whole number that is not negative. In stored records, fractions are cut off.
     fn number(self) -> Option<u64> {
         match self.json {
             Value::Null => Some(0),
             // Larger numbers are not exact.
             Value::Number(number) => number.as_u64().or_else(|| {
                 let number = number.as_f64().filter(|number| (0.0..1e15).contains(number))?;
-                (self.is_converted() || number.fract() == 0.0).then_some(number as u64)
+                (self.format == RecordFormat::Stored || number.fract() == 0.0)
+                    .then_some(number as u64)
             }),
             Value::Bool(flag) if self.is_converted() => Some(u64::from(*flag)),
             Value::String(text) if self.is_converted() => text.parse().ok(),
@@ -196,11 +213,7 @@ impl FromJson<'_> for Duration {
         let time = match value.json {
             Value::String(text) if text.is_empty() => Some(Duration::ZERO),
             Value::String(text) => Some(duration::parse(text).map_err(FieldError::new)?),
-            Value::Number(number) if value.format == RecordFormat::File => {
-                let number = number.as_f64().unwrap_or_default();
-                let reason = format!("{number} has no unit: use \"{number}s\" for seconds");
-                return Err(FieldError::new(reason));
-            }
+            Value::Number(_) if value.lacks_unit() => return Err(value.missing_unit()),
             // Scripts calculate large numbers, with fractions.
             Value::Number(number) if !value.is_converted() => {
                 let nanos = number.as_f64().filter(|nanos| (0.0..9.3e18).contains(nanos));

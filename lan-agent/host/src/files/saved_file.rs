@@ -39,7 +39,7 @@ impl SavedFile {
 
     /// Reads the file as JSON. Returns the default value if the file is missing or damaged.
     pub fn load<T: DeserializeOwned + Default>(&self) -> T {
-        self.load_with(|bytes| Ok(serde_json::from_str(&text::decode(bytes))?)).unwrap_or_default()
+        self.load_with(|bytes| Ok(serde_json::from_str(&text::decode(bytes)?)?)).unwrap_or_default()
     }
 
     /// Reads the file in another format. Returns `None` if the file is missing or damaged.

@@ -13,6 +13,7 @@
 
 pub mod access_logs;
 pub mod effects;
+mod ingress;
 mod kinds;
 pub mod mesh;
 mod resolution;
@@ -33,8 +34,9 @@ pub(crate) use traffic::TrafficEntry;
 use crate::{
     catalog::Text,
     error::RpcError,
+    gateway_mode::GatewayMode,
     go_json,
-    http_route::{HeaderChanges, check_each},
+    http_route::check_each,
     intention,
     json_record::{FieldError, ObjectSchema, RecordFields, RecordFormat, repeated_keys},
 };
@@ -165,7 +167,7 @@ impl ConfigEntryDefinition {
             SERVICE_INTENTIONS => intention::entry::complete(&name, &mut entry),
             SERVICE_ROUTER => traffic(&entry).and_then(|router| router.check_router()),
             SERVICE_SPLITTER => traffic(&entry).and_then(|splitter| splitter.check_splitter()),
-            INGRESS_GATEWAY => check_ingress(&Value::Object(entry.clone())),
+            INGRESS_GATEWAY => ingress::check(&Value::Object(entry.clone())),
             TERMINATING_GATEWAY => check_terminating(&Value::Object(entry.clone())),
             MESH => mesh::MeshSettings::parse(&Value::Object(entry.clone())).map(drop),
             PROXY_DEFAULTS => entry
@@ -174,6 +176,7 @@ impl ConfigEntryDefinition {
             _ => Ok(()),
         };
         checked.map_err(at)?;
+        check_gateway_modes(&entry).map_err(at)?;
         entry.get("EnvoyExtensions").map_or(Ok(()), effects::check_extensions).map_err(at)?;
         let resolver = match kind {
             SERVICE_RESOLVER => {
@@ -273,13 +276,15 @@ fn check_name(kind: &str, name: &str) -> Result<(), FieldError> {
     Err(FieldError::new(reason).in_field("Name"))
 }
 
-fn check_ingress(entry: &Value) -> Result<(), FieldError> {
-    check_each("Listeners", list(&entry["Listeners"]), |listener| {
-        mesh::ListenerTls::parse(entry, listener).map_err(|error| error.in_field("TLS"))?;
-        check_each("Services", list(&listener["Services"]), |service| {
-            HeaderChanges::deserialize(service).map_err(FieldError::new)?.check()
-        })
-    })
+/// A proxy would ignore a misspelled mode, and bypass the mesh gateways.
+fn check_gateway_modes(entry: &Map<String, Value>) -> Result<(), FieldError> {
+    let upstreams = entry.get("UpstreamConfig").unwrap_or(&Value::Null);
+    let upstreams = list(&upstreams["Overrides"]).iter().chain([&upstreams["Defaults"]]);
+    let blocks = upstreams.map(|upstream| &upstream["MeshGateway"]).chain(entry.get("MeshGateway"));
+    for mode in blocks.filter_map(|block| block["Mode"].as_str()) {
+        GatewayMode::parse(mode).map_err(FieldError::new)?;
+    }
+    Ok(())
 }
 
 fn check_terminating(entry: &Value) -> Result<(), FieldError> {

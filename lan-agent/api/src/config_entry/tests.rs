@@ -462,3 +462,30 @@ fn a_repeated_key_is_rejected() {
     let error = ConfigEntryDefinition::parse(text).unwrap_err().to_string();
     assert!(error.contains(r#""Name" is set twice"#), "{error}");
 }
+
+#[test]
+fn settings_that_proxies_would_not_follow_are_rejected() {
+    let ingress =
+        |listeners| json!({ "Kind": "ingress-gateway", "Name": "a", "Listeners": listeners });
+    let any = json!({ "Name": "*", "Hosts": ["a.example"] });
+    let misspelled = json!({ "Defaults": { "MeshGateway": { "Mode": "locl" } } });
+    for (entry, expected) in [
+        (ingress(json!([{}])), "a port of its own"),
+        (ingress(json!([{ "Port": 1 }, { "Port": 1 }])), "a port of its own"),
+        (ingress(json!([{ "Port": 1, "Protocol": "htp" }])), "Listeners[0].Protocol"),
+        (
+            ingress(json!([{ "Port": 1, "Services": [{ "Name": "a" }, { "Name": "b" }] }])),
+            "one service",
+        ),
+        (ingress(json!([{ "Port": 1, "Services": [{ "Name": "*" }] }])), "one service"),
+        (ingress(json!([{ "Port": 1, "Protocol": "http", "Services": [any] }])), "Hosts"),
+        (json!({ "Kind": "service-defaults", "Name": "a", "UpstreamConfig": misspelled }), "locl"),
+        (
+            json!({ "Kind": "service-resolver", "Name": "a", "Failover": { "*": { "Datacenters": "" } } }),
+            "no target",
+        ),
+    ] {
+        let error = read(&entry).unwrap_err().to_string();
+        assert!(error.contains(expected), "{entry}: {error}");
+    }
+}

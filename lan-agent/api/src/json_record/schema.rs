@@ -155,8 +155,8 @@ impl FieldType {
             }
             FieldType::Ignored => None,
             _ if value.json.is_null() => None,
+            FieldType::KeptTextList | FieldType::KeptDuration if value.json == "" => None,
             FieldType::KeptTextList => Some(json!(Vec::<Text>::from_json(value)?)),
-            FieldType::KeptDuration if value.json == "" => None,
             FieldType::KeptDuration if value.json.is_number() && value.json != 0 => {
                 return Err(value.missing_unit());
             }

@@ -149,7 +149,7 @@ impl PreparedQueryDefinition {
             return Err(RpcError::Failed(reason.to_owned()));
         }
         fields.id.clear();
-        Self::from_fields(fields).map_err(RpcError::Failed)
+        Self::from_fields(fields)
     }
 
     /// Adds the fields of a client's definition that have no effect to `ignored`, which has the parameters of its request.
@@ -163,20 +163,21 @@ impl PreparedQueryDefinition {
         Self::from_fields(serde_json::from_str(body).ok()?).ok()
     }
 
-    fn from_fields(fields: QueryFields) -> Result<Self, String> {
-        let invalid = |reason: String| format!("Invalid prepared query: {reason}");
+    fn from_fields(fields: QueryFields) -> Result<Self, RpcError> {
+        let invalid =
+            |reason: String| RpcError::Failed(format!("Invalid prepared query: {reason}"));
         let is_template = !fields.template.kind.is_empty();
         if fields.name.is_empty() && !is_template && fields.session.is_empty() {
             return Err(invalid("Must be bound to a session".to_owned()));
         }
         let template = compile_template(&fields)
-            .map_err(|error| format!("failed compiling template: {error}"))?;
+            .map_err(|error| RpcError::Failed(format!("failed compiling template: {error}")))?;
         fields.service.check().map_err(invalid)?;
         let dns_ttl = parse_ttl(&fields.dns.ttl).map_err(invalid)?;
         let body = serde_json::to_string(&fields).map_err(|error| invalid(error.to_string()))?;
         if body.len() > DEFINITION_LEN_MAX {
-            return Err(invalid(format!(
-                "{} bytes are too many, max: {DEFINITION_LEN_MAX}",
+            return Err(RpcError::TooLarge(format!(
+                "Invalid prepared query: {} bytes are too many, max: {DEFINITION_LEN_MAX}",
                 body.len()
             )));
         }

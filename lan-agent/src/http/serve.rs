@@ -12,7 +12,7 @@
 
 use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 
-use axum::Router;
+use axum::{Router, response::IntoResponse};
 use certs::{
     https::{HandshakeError, HttpsAcceptor},
     warning_limiter::WarningLimiter,
@@ -20,14 +20,14 @@ use certs::{
 use client::exchange::IoStream;
 use futures::{
     FutureExt,
-    future::{BoxFuture, Either},
+    future::{BoxFuture, Either, ready},
 };
 use host::{
     connection_activity::{ConnectionActivity, ResponseBody},
     connection_slots::Confirmation,
 };
 use hyper::{
-    Request, Response,
+    Request, Response, StatusCode,
     body::Incoming as Body,
     header::{self, HeaderValue},
     rt::Executor,
@@ -74,8 +74,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a client may stop reading a response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Minimum buffer size of hyper.
-const BUFFER_LEN_MIN: usize = 8 * 1024;
+/// How far hyper reads a request head beyond its limit. hyper's own rejection has no text, so it must come later
+/// than [`check_head_len`].
+const HEAD_LEN_MARGIN: usize = 64 * 1024;
 
 /// Maximum concurrent requests on one HTTP/2 connection: twice the connections of one client.
 const STREAMS_MAX: u32 = 400;
@@ -117,6 +118,7 @@ struct HttpServer {
     responses: Option<Arc<ResponseCache>>,
     connections: Arc<ConnectionLimiter>,
     connections_per_client_max: AdjustableLimit,
+    head_len_max: usize,
     protocol: auto::Builder<StreamExecutor>,
     reported_errors: Mutex<WarningLimiter>,
     tasks: TaskTracker,
@@ -183,6 +185,7 @@ pub fn bind(
             agent.metrics.http_connections.clone(),
         ),
         connections_per_client_max: config.connections_per_client_max,
+        head_len_max: bounds.head_len_max,
         protocol: protocol(bounds.head_len_max, woken.clone()),
         reported_errors: Mutex::default(),
         tasks: TaskTracker::new(),
@@ -195,7 +198,7 @@ pub fn bind(
 }
 
 fn protocol(head_len_max: usize, woken: WakeQueue) -> auto::Builder<StreamExecutor> {
-    let head_len_max = head_len_max.max(BUFFER_LEN_MIN);
+    let head_len_max = head_len_max + HEAD_LEN_MARGIN;
     let mut protocol = auto::Builder::new(StreamExecutor(woken));
     protocol
         .http1()
@@ -365,6 +368,7 @@ async fn serve_connection(server: Arc<HttpServer>, stream: Box<dyn IoStream>, ca
     let service = ConnectionService {
         router,
         responses,
+        head_len_max: server.head_len_max,
         caller: Arc::new(caller),
         activity: activity.clone(),
         woken_queries: server.woken_queries.clone(),
@@ -402,6 +406,7 @@ async fn serve_connection(server: Arc<HttpServer>, stream: Box<dyn IoStream>, ca
 struct ConnectionService {
     router: Arc<TowerToHyperService<Router>>,
     responses: Option<Arc<ResponseCache>>,
+    head_len_max: usize,
     caller: Arc<Caller>,
     activity: Arc<ConnectionActivity>,
     woken_queries: WakeQueue,
@@ -420,6 +425,11 @@ impl Service<Request<Body>> for ConnectionService {
         }
         self.caller.confirmation.confirm();
         let exchange = self.activity.begin();
+        if let Err(text) = check_head_len(&request, self.head_len_max) {
+            let response = (StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, text).into_response();
+            return Box::pin(ready(Ok(response.map(|body| exchange.respond(body)))));
+        }
+
         let mut parameters = request.uri().query().unwrap_or_default().split('&');
         let is_blocking = parameters.any(|parameter| parameter.starts_with("index="));
 
@@ -440,6 +450,20 @@ impl Service<Request<Body>> for ConnectionService {
             Box::pin(answering.map(|response| Ok(response.map(|body| exchange.respond(body)))));
         if is_blocking { Box::pin(self.woken_queries.run(answering)) } else { answering }
     }
+}
+
+fn check_head_len(request: &Request<Body>, len_max: usize) -> Result<(), String> {
+    let target_len = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
+    let header_lens =
+        request.headers().iter().map(|(name, value)| name.as_str().len() + value.len());
+    let len = target_len + header_lens.sum::<usize>();
+    if len > len_max {
+        return Err(format!(
+            "Request URL and headers ({len} bytes) too large, max size: {len_max} bytes. It is set by \
+             http_config.max_header_bytes."
+        ));
+    }
+    Ok(())
 }
 
 async fn send_refusal(mut stream: impl AsyncWrite + Unpin, why: &'static [u8]) {

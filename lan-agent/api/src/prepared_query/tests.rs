@@ -207,6 +207,14 @@ fn the_length_of_a_rendered_query_is_limited() {
     assert!(refused.contains("use a shorter name"), "{refused}");
 }
 
+#[test]
+fn a_definition_above_the_limit_is_too_large() {
+    let tags = ["t".repeat(DEFINITION_LEN_MAX)];
+    let query = json!({ "Name": "q", "Service": { "Service": "web", "Tags": tags } });
+    let error = PreparedQueryDefinition::parse(&query.to_string(), true).unwrap_err();
+    assert!(matches!(&error, RpcError::TooLarge(text) if text.ends_with("max: 65536")), "{error}");
+}
+
 proptest! {
     #[test]
     fn any_template_is_rendered_or_rejected(regexp in ".{0,20}", text in "[${}a-z().0-9 ]{0,30}", name in ".{0,20}") {

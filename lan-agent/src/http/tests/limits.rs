@@ -181,14 +181,18 @@ async fn body_and_wait_limits_are_configurable() {
 }
 
 #[tokio::test]
-async fn too_long_request_head_is_431() {
+async fn too_long_request_head_is_431_with_the_limit() {
     let rig = HttpFixture::with(FakeRpcClient::answering(found(meta(1), "true")), |config| {
         config.bounds.head_len_max = 16 * 1024;
     });
     let short = format!("/v1/kv/{}", "k".repeat(15 * 1024));
     assert_eq!(rig.client.get(&short).await.status, 200);
-    let long = format!("/v1/kv/{}", "k".repeat(17 * 1024));
-    assert_eq!(rig.client.get(&long).await.status, 431);
+    for kib in [17, 54] {
+        let got = rig.client.get(&format!("/v1/kv/a?filter={}", "k".repeat(kib * 1024))).await;
+        assert_eq!(got.status, 431);
+        let limit = "max size: 16384 bytes. It is set by http_config.max_header_bytes.";
+        assert!(got.body.ends_with(limit), "{}", got.body);
+    }
 }
 
 #[tokio::test]

@@ -231,7 +231,8 @@ impl LocalServices {
             warn!(service = %id, ?fields, "proxy registered with fields that have no effect");
         }
         // The rule is the same as for nodes.
-        if !NodeName::new(&service.name).is_ok_and(|name| name.is_dns_label()) {
+        let dns_name = idna::domain_to_ascii(&service.name).unwrap_or_default();
+        if !NodeName::new(dns_name).is_ok_and(|name| name.is_dns_label()) {
             warn!(
                 service = ?service.name,
                 "DNS clients may not find the service: its name should consist of letters, digits \

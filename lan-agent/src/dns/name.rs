@@ -75,6 +75,32 @@ pub(super) enum ServiceScope {
     Ingress,
 }
 
+impl ZoneQuestion {
+    /// Returns the question with its labels in Punycode decoded (RFC 5890); `None` if it has no such label.
+    pub(super) fn to_unicode(&self) -> Option<Self> {
+        let is_encoded = |text: &Text| text.contains("xn--");
+        let decode = |text: &Text| Text::from(idna::domain_to_unicode(text).0);
+        match self {
+            Self::Node(name, dc) if is_encoded(name) => Some(Self::Node(decode(name), dc.clone())),
+            Self::Query(name, dc) if is_encoded(name) => {
+                Some(Self::Query(decode(name), dc.clone()))
+            }
+            Self::Virtual(name) if is_encoded(name) => Some(Self::Virtual(decode(name))),
+            Self::Service(service @ ServiceQuestion { name, tag, port, .. })
+                if is_encoded(name) || tag.iter().chain(port).any(is_encoded) =>
+            {
+                Some(Self::Service(ServiceQuestion {
+                    name: decode(name),
+                    tag: tag.as_ref().map(decode),
+                    port: port.as_ref().map(decode),
+                    ..service.clone()
+                }))
+            }
+            _ => None,
+        }
+    }
+}
+
 /// Parses a name.
 pub(super) fn parse<'a>(
     name: &Name,

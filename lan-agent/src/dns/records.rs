@@ -154,8 +154,11 @@ fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, RpcError> {
 impl DnsNode {
     fn new(node: &catalog::CatalogNode) -> Self {
         let tagged = |tag| node.tagged_addresses.get(tag);
+        // Some resolvers, such as that of Node.js, reject a whole answer for one name with other characters.
+        let is_plain =
+            node.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         Self {
-            name: parse_host_name(&node.name),
+            name: parse_host_name(&node.name).filter(|_| is_plain),
             addresses: HostAddresses::new(&node.address, tagged("lan_ipv4"), tagged("lan_ipv6")),
             txt: meta_to_txt(&node.meta),
         }
@@ -251,8 +254,11 @@ fn parsed<T: std::str::FromStr>(text: Option<&Text>) -> Option<T> {
     text?.parse().ok()
 }
 
-/// Parses a name with or without a trailing dot.
+/// Parses a name with or without a trailing dot. Labels outside of ASCII become Punycode.
 fn parse_host_name(text: &str) -> Option<Name> {
+    if !text.is_ascii() {
+        return parse_host_name(&idna::domain_to_ascii(text).ok()?);
+    }
     let labels = text.strip_suffix('.').unwrap_or(text).split('.');
     Name::from_labels(labels.map(str::as_bytes)).ok()
 }

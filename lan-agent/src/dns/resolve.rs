@@ -165,6 +165,18 @@ impl DnsResolver {
             len_max: message::answer_len_max(cx.request, cx.transport),
             now: u32::try_from(self.agent.now_ms() / 1000).unwrap_or(u32::MAX),
         };
+
+        // Resolvers ask for names outside of ASCII in Punycode, but the catalog may also have a name in that spelling.
+        if let ParsedName::InZone(_, question) = &parsed
+            && let Some(unicode) = question.to_unicode()
+        {
+            let found = Box::pin(self.resolve_in_zone(&context, &unicode, cx)).await;
+            let reply = found.unwrap_or_else(|error| error_reply(&context, &error));
+            if reply.code != ResponseCode::NXDomain {
+                return reply;
+            }
+        }
+
         let found = match &parsed {
             ParsedName::InZone(_, question) => self.resolve_in_zone(&context, question, cx).await,
             ParsedName::Reverse(address) => self.reverse_lookup(&context, *address).await,

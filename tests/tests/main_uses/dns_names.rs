@@ -106,6 +106,21 @@ async fn service_names_resolve_only_while_instances_pass() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn names_in_punycode_resolve_whichever_spelling_is_registered() {
+    let cluster = start_cluster(&crate::dc1(1, 0), json!({})).await;
+    let agent = &cluster.agents[0];
+    register(agent, json!({ "Name": "北京", "Tags": ["中国"], "Address": "10.9.0.1" })).await;
+    register(agent, json!({ "Name": "xn--fiqs8s", "Address": "10.9.0.2" })).await;
+    for (name, address) in [
+        ("xn--1lq90i.service.consul.", "10.9.0.1"),
+        ("XN--FIQS8S.xn--1lq90i.service.consul.", "10.9.0.1"),
+        ("xn--fiqs8s.service.consul.", "10.9.0.2"),
+    ] {
+        wait_for_answer(agent, name, A, (NO_ERROR, &[address])).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_names_resolve_and_servers_are_the_zones_name_servers() {
     let cluster = start_cluster(&crate::dc1(1, 1), json!({})).await;
     let [server, client] = [&cluster.agents[0], &cluster.agents[1]];

@@ -308,7 +308,9 @@ fn dns_request(name: &str, server: Option<&str>) -> Result<NetworkRequest, Strin
         return Err("the name is missing".to_owned());
     }
     let server = server.map(|server| with_port(server, Some(53))).transpose()?;
-    Ok(NetworkRequest::Dns { name: name.to_owned(), server })
+    let name =
+        idna::domain_to_ascii(name).map_err(|_| format!("{name:?} is not a valid DNS name"))?;
+    Ok(NetworkRequest::Dns { name, server })
 }
 
 /// Returns `HOST:PORT`.
@@ -392,5 +394,12 @@ mod tests {
             Probe::from_url("dns://dns/web.consul").unwrap().check.action,
             ProbeAction::Network(NetworkRequest::Dns { name, server })
         );
+    }
+
+    #[test]
+    fn a_dns_probe_asks_in_punycode() {
+        let name = "xn--1lq90i.service.consul".to_owned();
+        let request = dns_request("北京.service.consul", None);
+        assert_eq!(request, Ok(NetworkRequest::Dns { name, server: None }));
     }
 }

@@ -245,6 +245,23 @@ fn srv_target_of_an_external_node_is_its_host_name() {
 }
 
 #[test]
+fn srv_answers_only_have_names_that_all_resolvers_accept() {
+    let srv = case("web.service.consul", RecordType::SRV);
+    for (name, address, target) in [
+        ("北京-1", "10.0.0.1", "0a000001.addr.dc1.consul."),
+        ("node 1", "10.0.0.1", "0a000001.addr.dc1.consul."),
+        ("node_1", "10.0.0.1", "node_1.node.dc1.consul."),
+        ("external", "北京.example", "xn--1lq90i.example."),
+    ] {
+        let node = catalog::CatalogNode { meta: node_with_meta().meta, ..node(name, address) };
+        let reply = srv.of_service(&[row(node, service("", 80), &[])]);
+        let RData::SRV(answer) = &reply.answers[0].data else { panic!("{reply:?}") };
+        assert_eq!(answer.target.to_ascii(), target);
+        assert!(reply.additionals.iter().all(|(_, record)| !record.name.to_ascii().contains('\\')));
+    }
+}
+
+#[test]
 fn names_of_instances_contain_their_datacenter() {
     let far =
         |instance| catalog::InstanceWithChecks { dc: Some("dc2".parse().unwrap()), ..instance };

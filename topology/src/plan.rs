@@ -262,7 +262,7 @@ fn known_datacenter(
     name: &str,
     known: &[Datacenter],
 ) -> Result<Datacenter, DocumentError> {
-    known.iter().find(|dc| dc.as_str() == name).cloned().ok_or_else(|| {
+    known.iter().find(|dc| dc.as_str().eq_ignore_ascii_case(name)).cloned().ok_or_else(|| {
         let all: Vec<&str> = known.iter().map(Datacenter::as_str).collect();
         section
             .error(key, format!("unknown datacenter {name:?}, expected one of: {}", all.join(", ")))
@@ -275,13 +275,13 @@ fn known_datacenters(
     key: &str,
     known: &[Datacenter],
 ) -> Result<Vec<Datacenter>, DocumentError> {
-    let mut seen = BTreeSet::new();
     let mut all = Vec::new();
     for name in section.texts(key)? {
-        if !seen.insert(name) {
+        let datacenter = known_datacenter(section, key, name, known)?;
+        if all.contains(&datacenter) {
             return Err(section.error(key, format!("{name:?} is listed twice")));
         }
-        all.push(known_datacenter(section, key, name, known)?);
+        all.push(datacenter);
     }
     Ok(all)
 }
@@ -368,6 +368,16 @@ mod tests {
         for (text, error) in cases {
             assert_eq!(error_of(&format!("{head}{text}")), error);
         }
+    }
+
+    #[test]
+    fn datacenters_are_named_in_any_letter_case() {
+        let text =
+            "primary = 'BJ'\n[[datacenter]]\nname = 'BJ'\nservers = 1\n[[service]]\nname = 'web'\n";
+        let plan = TopologyPlan::parse(&format!("{text}datacenters = ['Bj']")).unwrap();
+        assert_eq!(plan.primary, Some("bj".parse().unwrap()));
+        let error = error_of(&format!("{text}datacenters = ['bj', 'BJ']"));
+        assert!(error.ends_with("\"BJ\" is listed twice"), "{error}");
     }
 
     #[test]

@@ -147,6 +147,30 @@ fn a_probe_measures_the_line() {
 }
 
 #[test]
+fn a_probe_does_not_count_lost_packets_of_its_handshake() {
+    // The outage takes the last packet of the handshake, and then also its first repetition.
+    for (outage, expected) in [(SECOND, Some(0)), (4 * SECOND, None)] {
+        simulate(async {
+            let line = Link::WAN.with_latency(SECOND * 2 / 5);
+            let mut federation = SimulatedFederation::new(1, 1, line);
+            federation.start_all(2);
+            sleep(30 * SECOND).await;
+            let target = LinkTarget::server(&datacenter(2), &B1.name(), B1.addr());
+            let link = federation.server(A1).link();
+            let interrupt = async {
+                sleep(SECOND * 3 / 4).await;
+                federation.network.links().default = line.with_loss(1.0);
+                sleep(outage).await;
+                federation.network.links().default = line;
+            };
+            let probe = link.probe_udp(&target, Instant::now() + 9 * SECOND);
+            let (measured, ()) = tokio::join!(probe, interrupt);
+            assert_eq!(measured.unwrap().loss_percent, expected, "{outage:?}");
+        });
+    }
+}
+
+#[test]
 fn a_probe_does_not_rely_on_the_open_link_and_does_not_disturb_it() {
     simulate(async {
         let federation = two_datacenters(1, 1).await;

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use certs::{expiry::ChainCertificate, identity::Identity};
-use tokio::time::{Instant, interval, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, interval, sleep, sleep_until, timeout, timeout_at};
 use topology::gateway;
 
 use super::handle::LinkEndpoint;
@@ -27,6 +27,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(6);
 /// The number of test packets, and the time between two of them.
 const ECHOES: usize = 100;
 const ECHO_INTERVAL: Duration = Duration::from_millis(20);
+
+/// With fewer test packets, one or two lost ones would look like a lossy line.
+const ECHOES_MIN: usize = 50;
 
 /// After the last test packet, the probe waits this long plus two round trips. Packets that still
 /// have no response then count as lost.
@@ -47,8 +50,7 @@ pub struct PathMeasurement {
     /// The largest packet that the peer has acknowledged, with IP and UDP headers.
     pub packet_len: u16,
     /// Percentage of the test packets that got no response; `None` if the deadline left no time to
-    /// send any. Versions before 0.4 do not respond, so QUIC's own count of lost packets is used
-    /// for them.
+    /// send enough of them.
     pub loss_percent: Option<u32>,
     /// Median round-trip time of the test packets, or QUIC's estimate if none got a response.
     pub rtt: Duration,
@@ -89,13 +91,11 @@ impl LinkEndpoint {
         client.transport_config(Arc::new(settings::transport(NetworkProfile::Wan)));
 
         let after = HANDSHAKE_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
-        let handshake_end = Instant::now() + after;
-        let connected = timeout_at(handshake_end, self.0.connect_quic(to, client)).await;
+        let connected = timeout(after, self.0.connect_quic(to, client)).await;
         let quic = connected.unwrap_or(Err(ConnectError::Timeout { addr, after }))?;
-        // Without a confirmation, the test packets still show whether anything passes.
-        let _ = timeout_at(handshake_end, await_confirmation(&quic)).await;
+        // Without a confirmation, no time remains for test packets, and the loss is unknown.
+        let _ = timeout_at(deadline, await_confirmation(&quic)).await;
 
-        let before = quic.stats();
         let exchanged = self.exchange_echoes(&quic, deadline).await;
         let stats = quic.stats();
         let chain = certificate_monitor::peer_chain(&quic);
@@ -103,14 +103,7 @@ impl LinkEndpoint {
 
         // In TLS 1.3, the peer rejects this node's certificate only after the handshake has ended on this side.
         let (sent, mut samples) = exchanged.map_err(|error| self.0.dial_error(to, &error))?;
-        let (lost, total) = match samples.len() {
-            // The peer acknowledges the test packets without responding, as versions before 0.4 do.
-            0 if sent > 0 && stats.frame_rx.acks > before.frame_rx.acks => (
-                stats.path.lost_packets - before.path.lost_packets,
-                stats.path.sent_packets - before.path.sent_packets,
-            ),
-            received => ((sent - received) as u64, sent as u64),
-        };
+        let lost = sent - samples.len();
 
         samples.sort_by_key(|sample| sample.rtt);
         let is_v4 = quic.remote_address().ip().to_canonical().is_ipv4();
@@ -120,7 +113,7 @@ impl LinkEndpoint {
             earliest_expiry: expiry.earliest().clone(),
             packet_len: stats.path.current_mtu
                 + if is_v4 { HEADERS_LEN_V4 } else { HEADERS_LEN_V6 },
-            loss_percent: (lost * 100).checked_div(total).map(|percent| percent.min(100) as u32),
+            loss_percent: (sent >= ECHOES_MIN).then(|| (lost * 100 / sent) as u32),
             rtt: samples.get(samples.len() / 2).map_or(stats.path.rtt, |sample| sample.rtt),
             clock_ahead: samples.first().map(|fastest| fastest.clock_ahead),
         })

@@ -181,6 +181,12 @@ impl Path<'_> {
                 "A round trip takes {:.1} s. Check whether other traffic fills the queue of the line.",
                 rtt.as_secs_f64()
             ));
+        } else if loss_percent.is_none() {
+            problems.push(
+                "The handshake took too long to measure the loss. Repeat the test. If the result is the \
+                 same, check whether the line or a firewall drops UDP packets."
+                    .to_owned(),
+            );
         }
         if let Some(loss_percent) = loss_percent.filter(|it| *it >= LOSSY_PERCENT_MIN) {
             problems.push(format!(

@@ -3,7 +3,7 @@
 use std::{io::Write, path::PathBuf};
 
 use anyhow::{anyhow, bail, ensure};
-use api::{definition, json_record::ignored::IgnoredFields};
+use api::definition;
 use client::response::ApiResponse;
 use serde_json::{Map, Value, json};
 
@@ -155,7 +155,7 @@ fn read_services(paths: &[PathBuf]) -> anyhow::Result<Vec<Value>> {
             let locations = content.block_locations(name, value);
             for (service, location) in config_text::blocks(value).iter().zip(locations) {
                 // The agent would accept durations without a unit as nanoseconds.
-                definition::service_in_file(service, &IgnoredFields::default())
+                definition::service_in_file(service)
                     .map_err(|error| anyhow!("{location}: {}", error.message()))?;
                 services.push(service.clone());
             }

@@ -83,13 +83,9 @@ pub fn service_with_warnings(
     Ok(definition)
 }
 
-/// Parses a service with its checks, from a configuration file. No field in `ignored` is an error, so that the files of
-/// all released versions start an agent.
-pub fn service_in_file(
-    value: &Value,
-    ignored: &IgnoredFields,
-) -> Result<ServiceDefinition, DefinitionError> {
-    service::read(RecordFields::new(value, RecordFormat::File)?.reporting_to(ignored))
+/// Parses a service with its checks, from a configuration file.
+pub fn service_in_file(value: &Value) -> Result<ServiceDefinition, DefinitionError> {
+    service::read(RecordFields::new(value, RecordFormat::File)?)
 }
 
 /// Parses a check that is not part of a service definition, from the API of the agent.

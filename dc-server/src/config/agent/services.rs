@@ -6,7 +6,6 @@ use api::{
     config_entry::{ConfigEntryDefinition, is_kind, is_used_kind},
     definition::{self, CheckDefinition, DefinitionError, OUTPUT_LEN_MAX, ServiceDefinition},
     go_json,
-    json_record::ignored::IgnoredFields,
     watch::{self, WatchConfig},
 };
 use serde::Serialize;
@@ -20,9 +19,6 @@ use crate::config::{
         used,
     },
 };
-
-/// The most warnings about the fields of one service.
-const IGNORED_FIELDS_SHOWN: usize = 8;
 
 pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("service", Raw).reloadable(),
@@ -108,18 +104,8 @@ impl<'a> ConfigBuilder<'a> {
 
     pub(super) fn service_definitions(&mut self, allowed: &CheckOptions) -> Definitions {
         let services = self.read_definitions(["service", "services"], |it| {
-            let ignored = IgnoredFields::default();
-            let service = definition::service_in_file(it, &ignored);
-            service.map(|service| (service, ignored)).map_err(DefinitionError::message)
+            definition::service_in_file(it).map_err(DefinitionError::message)
         });
-        for (definition, ignored) in &services {
-            for warning in ignored.warnings(IGNORED_FIELDS_SHOWN) {
-                let id = &definition.service.id;
-                self.warnings.push(format!("service {id:?}: connect: {warning}"));
-            }
-        }
-        let services: Vec<ServiceDefinition> =
-            services.into_iter().map(|(definition, _)| definition).collect();
         let checks = self.read_definitions(["check", "checks"], |it| {
             definition::check_in_file(it).map_err(DefinitionError::message)
         });

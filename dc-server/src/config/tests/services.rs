@@ -106,12 +106,14 @@ fn invalid_definitions_are_rejected_with_file_and_name() {
 }
 
 #[test]
-fn an_unknown_field_in_the_block_connect_is_only_a_warning() {
-    let text =
-        r#"service { name = "web" connect { sidecar_servce {} port = 1 check { ttl = "1m" } } }"#;
-    let warnings = built(&["-dev"], &[("a.hcl", text)]).unwrap().warnings.concat();
-    for name in ["sidecar_servce", "port", "check"] {
-        let expected = format!(r#"service "web": connect: field "{name}" is ignored"#);
-        assert!(warnings.contains(&expected), "{warnings}");
+fn an_unknown_field_in_the_block_connect_is_rejected() {
+    for (slip, expected) in [
+        ("sidecar_servce {}", r#"connect: unknown field "sidecar_servce", did you mean"#),
+        ("port = 1", r#"connect: unknown field "port""#),
+        (r#"check { ttl = "1m" }"#, r#"connect: unknown field "check""#),
+    ] {
+        let text = format!(r#"service {{ name = "web" connect {{ {slip} }} }}"#);
+        let error = built(&["-dev"], &[("a.hcl", &text)]).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
     }
 }

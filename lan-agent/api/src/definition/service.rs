@@ -119,7 +119,11 @@ pub(super) fn read_parts<'a>(
     let mut connect: RecordFields<'_> = fields.get("connect")?;
     let connect_native = connect.get("native")?;
     let sidecar = connect.object("sidecarservice")?;
-    connect.ignore_rest(&[]);
+    if fields.format() == RecordFormat::File {
+        connect.finish(&[]).map_err(|error| error.in_field("connect"))?;
+    } else {
+        connect.ignore_rest(&[]);
+    }
     let ports = ports(fields)?;
     let service = CatalogService {
         id: if id.is_empty() { name.clone() } else { id },

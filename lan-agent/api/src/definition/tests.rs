@@ -5,9 +5,10 @@ use std::time::Duration;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::{CheckDefinition, DefinitionError, Probe, ServiceDefinition, Thresholds};
+use super::{
+    CheckDefinition, DefinitionError, Probe, ServiceDefinition, Thresholds, service_in_file,
+};
 use crate::catalog::{CatalogService, CheckStatus};
-use crate::json_record::ignored::IgnoredFields;
 
 fn service(value: Value) -> ServiceDefinition {
     super::service(&value).unwrap()
@@ -15,10 +16,6 @@ fn service(value: Value) -> ServiceDefinition {
 
 fn check(value: Value) -> CheckDefinition {
     super::check(&value).unwrap()
-}
-
-fn service_in_file(value: &Value) -> Result<ServiceDefinition, DefinitionError> {
-    super::service_in_file(value, &IgnoredFields::default())
 }
 
 #[test]

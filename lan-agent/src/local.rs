@@ -120,6 +120,7 @@ pub struct LocalServices(pub(crate) Arc<LocalInner>);
 pub(crate) struct LocalInner {
     discard_output: AtomicBool,
     output_len_max: usize,
+    remote_scripts: bool,
     state: Mutex<NodeState>,
     store: Option<RegistrationStore>,
     check_control: Arc<dyn CheckControl>,
@@ -170,7 +171,6 @@ impl LocalServices {
         store: Option<RegistrationStore>,
         check_control: Arc<dyn CheckControl>,
     ) -> Self {
-        let remote_scripts = config.remote_scripts;
         let mut state = NodeState::new(config.node, config.output_delay);
         state.inherits_results = store.as_ref().is_some_and(|it| !it.results_path().exists());
         let last_results = store.as_ref().map(|store| LastResults::read(&store.results_path()));
@@ -188,12 +188,13 @@ impl LocalServices {
             last_sync: Mutex::default(),
             discard_output: AtomicBool::new(config.discard_output),
             output_len_max: config.output_len_max,
+            remote_scripts: config.remote_scripts,
             sidecar_ports: config.sidecar_ports,
             expose_ports: config.expose_ports,
             last_results: Mutex::new(last_results.unwrap_or_default()),
         };
         let local = Self(Arc::new(shared));
-        local.restore(remote_scripts);
+        local.restore();
         local
     }
 
@@ -304,6 +305,11 @@ impl LocalServices {
         check: CheckDefinition,
         source: DefinitionSource,
     ) -> Result<(), LocalError> {
+        if source == DefinitionSource::Api && check.probe.runs_programs() && !self.0.remote_scripts
+        {
+            return self.add_forbidden_script(check);
+        }
+
         let last = match check.probe {
             Probe::Ttl(_) => {
                 self.0.store.as_ref().and_then(|store| store.get(&TTL_STATUSES, &check.id))

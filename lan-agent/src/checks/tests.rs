@@ -112,7 +112,7 @@ impl CheckFixture {
             output_delay: Duration::ZERO,
             discard_output: false,
             output_len_max: OUTPUT_LEN_MAX,
-            remote_scripts: false,
+            remote_scripts: true,
             sidecar_ports: api::definition::SIDECAR_PORTS,
             expose_ports: crate::local::EXPOSE_PORTS,
         };

@@ -1,18 +1,22 @@
 //! Restores registrations after a restart, and applies changed configuration files.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::{
-    catalog::Text,
+    catalog::{CheckStatus, Text},
     definition::{CheckDefinition, ServiceDefinition},
 };
+use tokio::time::Instant;
 use tracing::warn;
 
 use super::{
     DefinitionSource, LocalError, LocalServices, ignore_unknown,
-    state::OrphanedCheck,
+    state::{OrphanedCheck, SavedResult},
     store::{CHECKS, SERVICES},
 };
+
+const FORBIDDEN_SCRIPT: &str = "check not started: it runs a program and was registered through the API, which \
+    requires enable_script_checks. Define the check in a configuration file instead, or deregister it";
 
 impl LocalServices {
     /// Applies new definitions from files. Removes services and checks that are no longer defined,
@@ -88,24 +92,30 @@ impl LocalServices {
     }
 
     /// Restores the registrations from the store.
-    pub(super) fn restore(&self, remote_scripts: bool) {
+    pub(super) fn restore(&self) {
         let Some(store) = &self.0.store else { return };
         for service in store.all(&SERVICES) {
             self.add_service(service, DefinitionSource::Api);
         }
         for check in store.all(&CHECKS) {
             let id = check.id.clone();
-            if check.probe.runs_programs() && !remote_scripts {
-                warn!(
-                    check = %id,
-                    "check not started: it runs a program and was registered through the API, \
-                     which requires enable_script_checks"
-                );
-                continue;
-            }
             if let Err(error) = self.start_or_orphan(check, DefinitionSource::Api) {
                 warn!(check = %id, %error, "could not restore a check");
             }
         }
+    }
+
+    /// Adds a saved check whose program may no longer run. It stays critical, because its instance would count as
+    /// healthy without it.
+    pub(super) fn add_forbidden_script(&self, check: CheckDefinition) -> Result<(), LocalError> {
+        let id = check.id.clone();
+        // The instance has not failed, so it must stay registered.
+        let check = CheckDefinition { deregister_after: Duration::ZERO, ..check };
+        let result = SavedResult { status: CheckStatus::Critical, output: FORBIDDEN_SCRIPT.into() };
+        self.with(|state| {
+            state.register_check(check, DefinitionSource::Api, Some(result), Instant::now())
+        })?;
+        warn!(check = %id, "{FORBIDDEN_SCRIPT}");
+        Ok(())
     }
 }

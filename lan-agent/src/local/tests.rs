@@ -289,16 +289,31 @@ async fn file_definition_takes_precedence_over_api() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn api_script_check_is_not_restored_when_disabled() {
-    let dir = tempfile::tempdir().unwrap();
-    let (local, _) = local(Some(dir.path()));
-    let script = json!({ "Name": "script", "Args": ["check"], "Interval": "1m" });
-    local.register_check(definition::check(&script).unwrap(), DefinitionSource::Api).unwrap();
-    let (local, running_checks) = self::local(Some(dir.path()));
-    assert!(running(&running_checks).is_empty());
-    assert!(local.read(|state| state.check("script").is_none()));
-    assert!(local.deregister_check(&"script".into()).is_err());
-    assert_eq!(RegistrationStore::open(dir.path()).unwrap().all(&store::CHECKS), []);
+async fn a_saved_script_that_may_not_run_is_critical() {
+    // The service `file` is only registered after the saved checks have been read.
+    for service in ["", "web", "file"] {
+        let dir = tempfile::tempdir().unwrap();
+        let (local, _) = local(Some(dir.path()));
+        local.register(web(json!([])), DefinitionSource::Api, false).unwrap();
+        let script = json!({
+            "Name": "script", "ServiceID": service, "Args": ["check"], "Interval": "1m",
+            "Status": "passing", "DeregisterCriticalServiceAfter": "1m",
+        });
+        let store = RegistrationStore::open(dir.path()).unwrap();
+        store.save(&store::CHECKS, &"script".into(), &definition::check(&script).unwrap()).unwrap();
+
+        let (local, running_checks) = self::local(Some(dir.path()));
+        local.reload(file(), Vec::new()).unwrap();
+        assert!(!running(&running_checks).contains(&"script".into()));
+        let check = local.read(|state| state.check("script").unwrap().check.clone());
+        assert_eq!(check.status, CheckStatus::Critical);
+        assert!(check.output.contains("requires enable_script_checks"), "{}", check.output);
+        let later = Instant::now() + Duration::from_secs(3600);
+        assert!(local.read(|state| state.critical_too_long(later)).is_empty());
+
+        local.deregister_check(&"script".into()).unwrap();
+        assert_eq!(store.all(&store::CHECKS), []);
+    }
 }
 
 #[tokio::test(start_paused = true)]

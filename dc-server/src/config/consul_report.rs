@@ -305,7 +305,7 @@ mod tests {
             let found = report(&format!("bind_addr = \"127.0.0.1\" {body}"));
             assert!(matches!(&found.unsupported[..], [it] if it.contains(expected)), "{found:?}");
         }
-        let adjusted = report("bind_addr = \"127.0.0.1\" acl { default_policy = \"deny\" }");
+        let adjusted = report("bind_addr = \"127.0.0.1\" acl { enable_token_replication = false }");
         assert!(adjusted.warnings[0].contains("has no effect") && !adjusted.needs_changes());
     }
 

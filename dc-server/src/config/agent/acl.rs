@@ -120,8 +120,9 @@ impl ConfigBuilder<'_> {
             self.one_of("acl.default_policy", DefaultPolicy::ALL, DefaultPolicy::as_str);
         if default_policy == DefaultPolicy::Deny && enabled.is_none() && implied.is_none() {
             let location = self.location("acl.default_policy");
-            self.warnings.push(format!(
-                "{location}: acl.default_policy has no effect: ACLs are disabled unless acl.enabled is true"
+            self.add_rule_violation(format!(
+                "{location}: acl.default_policy is \"deny\", but ACLs are off, so all requests would be \
+                 permitted: add acl {{ enabled = true }}, or acl {{ enabled = false }} to keep them off"
             ));
         }
         if !self.bool("acl.enable_token_replication") {

@@ -17,7 +17,7 @@ use topology::NodeRole;
 use crate::config::{
     build::ConfigBuilder,
     keys::{
-        ConfigKey, IGNORED_FLAG, NO_ENVOY, NOT_IMPLEMENTED,
+        ConfigKey, NO_ENVOY, NOT_IMPLEMENTED,
         ValueKind::{Block, Port, Text, TextList, Time},
         ignored, used,
     },
@@ -58,10 +58,10 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("serf_wan", Text)
         .templates()
         .flag("serf-wan-bind=address", "Address to bind for the WAN pool. The default is -bind."),
-    ignored("serf_lan_allowed_cidrs", TextList, NOT_IMPLEMENTED)
-        .flag("serf-lan-allowed-cidrs=network", IGNORED_FLAG),
-    ignored("serf_wan_allowed_cidrs", TextList, NOT_IMPLEMENTED)
-        .flag("serf-wan-allowed-cidrs=network", IGNORED_FLAG),
+    used("serf_lan_allowed_cidrs", TextList)
+        .flag("serf-lan-allowed-cidrs=network", "Not supported: use a firewall."),
+    used("serf_wan_allowed_cidrs", TextList)
+        .flag("serf-wan-allowed-cidrs=network", "Not supported: use a firewall."),
     used("addresses", Block),
     used("addresses.http", Text).templates(),
     used("addresses.https", Text).templates(),
@@ -211,6 +211,7 @@ impl Serialize for ListenAddress {
 
 impl<'a> ConfigBuilder<'a> {
     pub(super) fn addresses(&mut self) -> Option<AgentAddresses> {
+        self.reject_allowed_cidrs();
         let bind = self.bind_addr()?;
         let advertise = self.advertise("advertise_addr", bind);
         let advertise_wan = match self.text("advertise_addr_wan") {
@@ -252,6 +253,18 @@ impl<'a> ConfigBuilder<'a> {
         };
         self.check_port_conflicts(&addresses);
         Some(addresses)
+    }
+
+    fn reject_allowed_cidrs(&mut self) {
+        for path in ["serf_lan_allowed_cidrs", "serf_wan_allowed_cidrs"] {
+            if !self.texts(path).is_empty() {
+                let location = self.location(path);
+                self.add_rule_violation(format!(
+                    "{location}: {path} is not supported, so all networks would be allowed: restrict \
+                     the ports of the agent with a firewall, and remove the setting"
+                ));
+            }
+        }
     }
 
     fn bind_addr(&mut self) -> Option<IpAddr> {

@@ -65,7 +65,10 @@ fn every_acl_key_has_an_effect() {
 fn older_names_have_the_same_effect() {
     for (older, current) in [
         ("acl_datacenter = \"dc9\"", "primary_datacenter = \"dc9\" acl { enabled = true }"),
-        ("acl_default_policy = \"deny\"", "acl { default_policy = \"deny\" }"),
+        (
+            "acl_default_policy = \"deny\" acl { enabled = true }",
+            "acl { default_policy = \"deny\" enabled = true }",
+        ),
         ("acl_down_policy = \"deny\"", "acl { down_policy = \"deny\" }"),
         ("acl_ttl = \"5s\"", "acl { token_ttl = \"5s\" }"),
         ("acl_enable_key_list_policy = true", "acl { enable_key_list_policy = true }"),
@@ -117,12 +120,21 @@ fn invalid_policies_are_rejected_with_the_valid_ones() {
 }
 
 #[test]
+fn default_deny_needs_a_decision_whether_acls_are_enabled() {
+    fails(
+        &["-dev"],
+        "acl { default_policy = \"deny\" }",
+        expect![[
+            r#"a.hcl:1:7: acl.default_policy is "deny", but ACLs are off, so all requests would be permitted: add acl { enabled = true }, or acl { enabled = false } to keep them off"#
+        ]],
+    );
+}
+
+#[test]
 fn settings_without_effect_are_reported() {
     let warnings = |body: &str| built(&["-dev"], &[("a.hcl", body)]).unwrap().warnings.join("\n");
-    expect![[r#"
-        a.hcl:1:7: acl.default_policy has no effect: ACLs are disabled unless acl.enabled is true
-        a.hcl:1:31: acl.enable_token_replication = false has no effect: tokens are always replicated together with policies and roles"#]]
-    .assert_eq(&warnings("acl { default_policy = \"deny\" enable_token_replication = false }"));
+    expect!["a.hcl:1:7: acl.enable_token_replication = false has no effect: tokens are always replicated together with policies and roles"]
+    .assert_eq(&warnings("acl { enable_token_replication = false }"));
     expect![[r#"
         a.hcl:1:1: acl_replication_token is deprecated: use acl.tokens.replication; it is ignored: servers prove to each other with their certificates that they may replicate ACLs"#]]
     .assert_eq(&warnings("acl_replication_token = \"s3cret\""));

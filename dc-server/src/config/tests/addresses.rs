@@ -125,3 +125,13 @@ fn an_optional_address_whose_template_yields_none_is_only_a_warning() {
     let loaded = built(&["-dev"], &[("a.hcl", text)]).unwrap();
     assert!(!loaded.agent.addresses.tagged["wan_ipv4"].is_loopback());
 }
+
+#[test]
+fn a_restriction_to_networks_is_rejected_because_it_would_not_apply() {
+    for key in ["serf_lan_allowed_cidrs", "serf_wan_allowed_cidrs"] {
+        let load = |list: &str| built(&["-dev"], &[("a.hcl", &format!("{key} = [{list}]"))]);
+        let error = load(r#""10.0.0.0/8""#).unwrap_err().to_string();
+        assert!(error.contains(key) && error.contains("with a firewall"), "{error}");
+        assert_eq!(load("").unwrap().warnings, Vec::<String>::new());
+    }
+}

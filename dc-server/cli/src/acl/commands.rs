@@ -1,9 +1,6 @@
 //! `create`, `read`, `update`, `delete` and `list` for all kinds of ACL records.
 
-use std::io::Write;
-
 use anyhow::ensure;
-use api::acl_record::rules;
 use serde_json::{Map, Value, json};
 
 use super::{
@@ -178,17 +175,7 @@ fn create(call: &mut Invocation<'_>, kind: &RecordKind) -> anyhow::Result<()> {
     let created: Value = client
         .put(kind.path, &[], json!(record).to_string())
         .read_json(format!("Error creating the {}", kind.noun()))?;
-    print_saved(call, kind, &created)
-}
-
-/// Prints a record, and a warning if it is a policy that has rules without effect.
-fn print_saved(call: &mut Invocation<'_>, kind: &RecordKind, record: &Value) -> anyhow::Result<()> {
-    output::print(call, kind, record)?;
-    let rules = rules::parse(text(record, "Rules"));
-    if let Some(warning) = rules.ok().and_then(|rules| rules.warning()) {
-        writeln!(call.io.err, "Warning: {warning}")?;
-    }
-    Ok(())
+    output::print(call, kind, &created)
 }
 
 fn read(call: &mut Invocation<'_>, kind: &RecordKind) -> anyhow::Result<()> {
@@ -220,7 +207,7 @@ fn update(call: &mut Invocation<'_>, kind: &RecordKind) -> anyhow::Result<()> {
     let updated: Value = client
         .put(&format!("{}/{id}", kind.path), &[], json!(record).to_string())
         .read_json(format!("Error updating {} {id:?}", kind.noun()))?;
-    print_saved(call, kind, &updated)
+    output::print(call, kind, &updated)
 }
 
 fn delete(call: &mut Invocation<'_>, kind: &RecordKind) -> anyhow::Result<()> {

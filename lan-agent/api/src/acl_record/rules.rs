@@ -8,8 +8,8 @@
 //! ```
 //!
 //! In JSON, blocks are objects or lists of objects. Unknown resources are rejected, because a typing
-//! error in a rule would otherwise go unnoticed. Rules for features of Consul Enterprise are accepted,
-//! so that policies can be copied, and have no effect.
+//! error in a rule would otherwise go unnoticed. Rules for features of Consul Enterprise have no
+//! effect. They are parsed, because stored policies may have them, but servers reject them in a write.
 
 use std::collections::BTreeSet;
 
@@ -40,18 +40,8 @@ pub struct PolicyRules {
     pub rules: RuleSet,
     /// Names with capital letters whose case is ignored, as the policy spells them.
     pub folded_names: BTreeSet<String>,
-    /// Names of rules that have no effect, such as `namespace_prefix`.
-    unused: BTreeSet<String>,
-}
-
-impl PolicyRules {
-    /// Returns a warning if rules have no effect.
-    pub fn warning(&self) -> Option<String> {
-        let unused = Vec::from_iter(self.unused.iter().map(String::as_str)).join(", ");
-        (!unused.is_empty()).then(|| {
-            format!("rules without effect, because only Consul Enterprise supports them: {unused}")
-        })
-    }
+    /// Names of rules for Consul Enterprise, such as `namespace_prefix`.
+    pub enterprise: BTreeSet<String>,
 }
 
 /// Parses the text of a policy.
@@ -79,7 +69,7 @@ fn add_resource(parsed: &mut PolicyRules, key: &str, value: &Value) -> Result<()
         None => (key, false),
     };
     if ENTERPRISE.contains(&name) {
-        parsed.unused.insert(key.to_owned());
+        parsed.enterprise.insert(key.to_owned());
         return Ok(());
     }
     // Intentions are set within the rules of services.
@@ -130,7 +120,7 @@ fn add_block(
                 }
             }
             field if ENTERPRISE.contains(&field) => {
-                parsed.unused.insert(field.to_owned());
+                parsed.enterprise.insert(field.to_owned());
             }
             _ => return Err(within("unknown field, expected policy".to_owned())),
         }
@@ -249,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn enterprise_rules_are_accepted_without_effect() {
+    fn enterprise_rules_are_listed_and_leave_the_others_valid() {
         let text = r#"
             namespace_prefix "" { key "a" { policy = "write" } }
             partition "b" { }
@@ -257,8 +247,10 @@ mod tests {
         "#;
         let parsed = parse(text).unwrap();
         assert_eq!(parsed.rules, rules(&[(Resource::Key, exact("c"), Rule::Write)]));
-        let warning = parsed.warning().unwrap();
-        assert!(warning.ends_with(": namespace_prefix, partition, sentinel"), "{warning}");
+        assert_eq!(
+            Vec::from_iter(parsed.enterprise),
+            ["namespace_prefix", "partition", "sentinel"]
+        );
     }
 
     #[test]

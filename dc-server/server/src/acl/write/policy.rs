@@ -10,7 +10,6 @@ use api::{
 };
 use rand::rngs::StdRng;
 use serde_json::{Map, Value};
-use tracing::warn;
 
 use super::{
     POLICY_NAME_LEN_MAX, ROLE_NAME_LEN_MAX, WriteContext, check_name, check_same_id, grants,
@@ -38,8 +37,12 @@ pub(super) fn prepare_policy(
     }
     grants::check_datacenters("Invalid Policy: Datacenters", &policy.datacenters)?;
     let parsed = rules::parse(&policy.rules).map_err(|error| RpcError::Bad(error.to_string()))?;
-    if let Some(warning) = parsed.warning() {
-        warn!(policy = ?policy.name, "{warning}");
+    // Such a rule may restrict the other rules of a token, which would grant too much without it.
+    if let Some(name) = parsed.enterprise.first() {
+        return Err(RpcError::Bad(format!(
+            "Invalid Policy: {name} is a feature of Consul Enterprise, and would not be enforced: remove \
+             the block, and write the rules that you need without it"
+        )));
     }
     let policy = Policy { rule_set: Arc::new(parsed.rules), ..policy };
     check_is_free(AclDefinition::policy(policy), "Policy: A Policy", cx)

@@ -204,6 +204,14 @@ fn invalid_policies_and_roles_are_rejected_with_the_reason() {
                 json!({ "Name": "a", "Rules": "acl = 1" }),
                 "Failed to parse ACL rules: acl: expected one",
             ),
+            (
+                json!({ "Name": "a", "Rules": r#"namespace "default" { key "a" { policy = "deny" } }"# }),
+                "Invalid Policy: namespace is a feature of Consul Enterprise",
+            ),
+            (
+                json!({ "Name": "a", "Rules": r#"key "a" { policy = "write" sentinel { code = "" } }"# }),
+                "Invalid Policy: sentinel is a feature of Consul Enterprise",
+            ),
         ],
     );
     let unknown = json!({ "Name": "a", "Policies": [{ "Name": "x" }] });

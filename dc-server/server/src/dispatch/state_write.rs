@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use api::{
     acl::Authorizer,
-    discovery_chain::compile::check_entry,
+    config_entry::{SERVICE_ROUTER, SERVICE_SPLITTER},
+    discovery_chain::compile::{EntryChange, check_change},
     rpc::{Answer, Operation, RecordWrite, RpcError, RpcRequest},
 };
 use raft::ReadConsistency;
@@ -38,20 +39,40 @@ impl Dispatcher {
             }
         };
 
-        if let WriteOp::ConfigSet { definition, .. } = &op {
-            // A new leader may not have all entries yet.
-            self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
-            let entries = self.context.raft.view().load().config_entries().clone();
-            let definition = definition.clone();
-            let home = self.context.home.clone();
-            let check = move || check_entry(&entries, &definition, &home).map_err(RpcError::Bad);
-            self.context.queries.run_apart(authorizer, check).await?;
-        }
+        self.check_routing(&op, authorizer).await?;
 
         let epoch = self.context.write_epoch(&request.operation)?;
         let applied = self.context.write(request, &op, epoch).await?;
         replication::log_recovery(&request.operation, &op);
         Ok(self.context.queries.write_answer(&applied, authorizer)?)
+    }
+
+    /// Rejects a change of a configuration entry that would leave a routing rule without effect.
+    async fn check_routing(
+        &self,
+        op: &WriteOp,
+        authorizer: &Authorizer,
+    ) -> Result<(), RetryReason> {
+        let (kind, name, definition) = match op {
+            WriteOp::ConfigSet { definition, .. } => {
+                (&definition.kind, &definition.name, Some(definition))
+            }
+            WriteOp::ConfigDelete { kind, name, .. } => (kind, name, None),
+            _ => return Ok(()),
+        };
+        let change =
+            EntryChange { kind: kind.clone(), name: name.clone(), definition: definition.cloned() };
+
+        // A new leader may not have all entries yet.
+        self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
+        let entries = self.context.raft.view().load().config_entries().clone();
+        let home = self.context.home.clone();
+        let check = move || {
+            let rules = entries.of_kind(SERVICE_ROUTER).chain(entries.of_kind(SERVICE_SPLITTER));
+            let routed = rules.map(|entry| &entry.definition.name);
+            check_change(&entries, routed, &change, &home).map_err(RpcError::Bad)
+        };
+        Ok(self.context.queries.run_apart(authorizer, check).await?)
     }
 
     /// Checks the permission for a write that depends on records. Returns the write as it may be

@@ -65,8 +65,17 @@ struct Compiler<'a, E> {
     chain: DiscoveryChain,
 }
 
-/// The entries as they would be after a write.
-struct WithEntry<'a, E>(&'a E, &'a ConfigEntryDefinition);
+/// A write or a deletion of an entry.
+#[derive(Debug, Clone)]
+pub struct EntryChange {
+    pub kind: Text,
+    pub name: Text,
+    /// `None` for a deletion.
+    pub definition: Option<ConfigEntryDefinition>,
+}
+
+/// The entries as they would be after a change.
+struct AfterChange<'a, E>(&'a E, &'a EntryChange);
 
 /// `home` is the datacenter of the server.
 pub fn compile(
@@ -131,28 +140,49 @@ pub fn dependencies(entries: &impl ConfigEntries, service: &Text) -> Vec<(&'stat
     found
 }
 
-/// Rejects a router, a splitter or a redirect that would be ignored, in whole or in part. Problems that other
-/// entries cause are no reason: they may be repaired in any order.
-pub fn check_entry(
+/// Rejects a change after which a router, a splitter or a redirect would be ignored, in whole or in part. Problems
+/// that other entries already have are no reason: they may be repaired in any order.
+///
+/// `routed` has the services with a router or a splitter.
+pub fn check_change<'a>(
     entries: &impl ConfigEntries,
-    entry: &ConfigEntryDefinition,
+    routed: impl IntoIterator<Item = &'a Text>,
+    change: &'a EntryChange,
     home: &Datacenter,
 ) -> Result<(), String> {
-    let ConfigEntryDefinition { kind, name, .. } = entry;
-    if **kind == *SERVICE_RESOLVER {
-        let target = ServiceTarget::new(name.clone());
-        return target
-            .check_redirects(&WithEntry(entries, entry))
-            .map_err(|it| format!("{kind}/{name}: {it}"));
+    let EntryChange { kind, name, .. } = change;
+    let after = AfterChange(entries, change);
+    let mut services = BTreeSet::from_iter(routed);
+    match &**kind {
+        SERVICE_ROUTER => services = BTreeSet::from([name]),
+        SERVICE_SPLITTER => services.extend([name]),
+        SERVICE_RESOLVER => ServiceTarget::new(name.clone())
+            .check_redirects(&after)
+            .map_err(|error| format!("{kind}/{name}: {error}"))?,
+        SERVICE_DEFAULTS | PROXY_DEFAULTS => {}
+        _ => return Ok(()),
     }
-    if ![SERVICE_ROUTER, SERVICE_SPLITTER].contains(&&**kind) {
-        return Ok(());
-    }
-    let request = ChainRequest { service: name.clone(), ..ChainRequest::default() };
-    let before = compile(entries, &request, home, "").problems;
-    let mut after = compile(&WithEntry(entries, entry), &request, home, "").problems.into_iter();
+
     let own = format!("{kind}/{name}:");
-    after.find(|problem| problem.starts_with(&own) || !before.contains(problem)).map_or(Ok(()), Err)
+    let is_changed = |entry: &(&str, Text)| *entry.0 == **kind && is_same_name(&entry.1, name);
+    for service in services {
+        if !dependencies(&after, service).iter().any(is_changed) {
+            continue;
+        }
+        let request = ChainRequest { service: service.clone(), ..ChainRequest::default() };
+        let before = compile(entries, &request, home, "").problems;
+        for problem in compile(&after, &request, home, "").problems {
+            if problem.starts_with(&own) && is_same_name(service, name) {
+                return Err(problem);
+            }
+            if !before.contains(&problem) {
+                return Err(format!(
+                    "this change would break another entry, so change or delete that one first: {problem}"
+                ));
+            }
+        }
+    }
+    Ok(())
 }
 
 impl<'a, E: ConfigEntries> Compiler<'a, E> {
@@ -467,11 +497,11 @@ impl<'a, E: ConfigEntries> Compiler<'a, E> {
     }
 }
 
-impl<E: ConfigEntries> ConfigEntries for WithEntry<'_, E> {
+impl<E: ConfigEntries> ConfigEntries for AfterChange<'_, E> {
     fn entry(&self, kind: &str, name: &str) -> Option<&ConfigEntryDefinition> {
-        let Self(others, written) = self;
-        let is_written = *written.kind == *kind && is_same_name(&written.name, name);
-        if is_written { Some(written) } else { others.entry(kind, name) }
+        let Self(others, change) = self;
+        let is_changed = *change.kind == *kind && is_same_name(&change.name, name);
+        if is_changed { change.definition.as_ref() } else { others.entry(kind, name) }
     }
 }
 

@@ -135,9 +135,43 @@ fn an_invalid_route_does_not_affect_the_others() {
     );
 }
 
+fn check(
+    entries: Vec<ConfigEntryDefinition>,
+    written: ConfigEntryDefinition,
+) -> Result<(), String> {
+    let kind = written.kind.clone();
+    let name = written.name.clone();
+    let change = EntryChange { kind, name, definition: Some(written) };
+    check_change(&entries, [&"web".into()], &change, &home())
+}
+
 #[test]
-fn an_entry_is_rejected_only_for_its_own_problems() {
-    let check = |entries: Vec<_>, entry| check_entry(&entries, &entry, &home());
+fn a_change_is_rejected_if_it_breaks_the_rule_of_another_entry() {
+    let by_router = entry("service-router", "web", router(&[("/a", "api", "v2")]));
+    let by_splitter = splitter("web", &[(100.0, "api", "v2")]);
+    for rule in [by_router, by_splitter] {
+        let entries = vec![http(), versions("api"), rule];
+        let error =
+            check(entries.clone(), entry("service-resolver", "API", json!({}))).unwrap_err();
+        assert!(error.contains("does not have a subset named \"v2\""), "{error}");
+        let tcp = entry("service-defaults", "web", json!({ "Protocol": "tcp" }));
+        assert!(check(entries.clone(), tcp).unwrap_err().contains("uses a protocol \"tcp\""));
+        check(entries.clone(), versions("api")).unwrap();
+
+        let may_delete = |entry: &ConfigEntryDefinition| {
+            let change = EntryChange {
+                kind: entry.kind.clone(),
+                name: entry.name.clone(),
+                definition: None,
+            };
+            check_change(&entries, [&"web".into()], &change, &home()).is_ok()
+        };
+        assert_eq!(Vec::from_iter(entries.iter().map(may_delete)), [false, false, true]);
+    }
+}
+
+#[test]
+fn problems_that_other_entries_already_have_do_not_reject_an_entry() {
     let to_api = splitter("web", &[(100.0, "api", "")]);
     assert!(check(vec![], to_api.clone()).unwrap_err().contains("uses a protocol \"tcp\""));
     let back = splitter("api", &[(100.0, "web", "")]);
@@ -198,7 +232,7 @@ fn routes_do_not_multiply_the_headers_of_a_splitter_without_limit() {
     let split = json!({ "Weight": 1, "RequestHeaders": { "Set": headers } });
     let splitter = entry("service-splitter", "web", json!({ "Splits": vec![split; 100] }));
     let router = entry("service-router", "web", json!({ "Routes": vec![json!({}); 1000] }));
-    let refusal = check_entry(&vec![http(), splitter.clone()], &router, &"dc1".parse().unwrap());
+    let refusal = check(vec![http(), splitter.clone()], router.clone());
     assert!(refusal.unwrap_err().contains("more than 32 MiB"));
     let routes = chain(vec![http(), splitter, router]).routes();
     assert!((2..20).contains(&routes.len()) && routes.iter().all(|it| it.splits.len() == 100));

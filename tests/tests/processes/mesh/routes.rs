@@ -125,7 +125,9 @@ async fn proxies_follow_routers_and_splitters(pair: Pair) {
 
 async fn check_load_balancers(agent: &AgentProcess) {
     let web = Client::new(at(agent, SIDECAR_PORT));
-    agent.client().delete("/v1/config/service-splitter/api").await.unwrap().ok().unwrap();
+    for kind in ["service-splitter", "service-router"] {
+        agent.client().delete(&format!("/v1/config/{kind}/api")).await.unwrap().ok().unwrap();
+    }
     for policy in ["least_request", "random", "maglev", "ring_hash"] {
         let hashes = json!([{ "Field": "header", "FieldValue": "x-key" }, { "Field": "cookie", "FieldValue": "c" }]);
         // The addresses are random, and a small ring divides the keys unevenly for some of them.
@@ -143,9 +145,6 @@ async fn check_load_balancers(agent: &AgentProcess) {
             .ok_or(format!("{results:?}"))
     })
     .await;
-    // The routes to the subsets that are gone are left out.
-    assert_eq!(call(&web, "GET /admin/a").await, "200 admin /a");
-    assert!(agent.full_log().contains("a routing rule is ignored"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -167,6 +166,12 @@ async fn api_and_explain_show_the_chain_that_proxies_follow() {
     let path = format!("/v1/discovery-chain/api?cached&index={index}");
     let (changed, ()) =
         tokio::join!(client.json(&path), set_entry(dc1, "service-router", "api", router));
+    let rejected = client.delete("/v1/config/service-defaults/api").await.unwrap();
+    assert!(
+        rejected.status == 400 && rejected.text().contains("service-router/api"),
+        "{}",
+        rejected.text()
+    );
     let chain = &changed.unwrap()["Chain"];
     assert_eq!(
         chain["Nodes"][chain["StartNode"].as_str().unwrap()]["Routes"][0]["NextNode"],

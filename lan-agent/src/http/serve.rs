@@ -503,6 +503,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::http::rules::HEAD_LEN_MAX;
 
     #[tokio::test]
     async fn another_task_waits_for_only_a_few_woken_http2_streams() {
@@ -522,7 +523,7 @@ mod tests {
             }
         });
         let (near, far) = tokio::io::duplex(64 * 1024);
-        let server = protocol(BUFFER_LEN_MIN, WakeQueue::new(TURNS));
+        let server = protocol(HEAD_LEN_MAX, WakeQueue::new(TURNS));
         tokio::spawn(async move { server.serve_connection(TokioIo::new(far), service).await });
         let handshake =
             hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near));
@@ -569,12 +570,13 @@ mod tests {
             let service = ConnectionService {
                 router: Arc::new(TowerToHyperService::new(router.clone())),
                 responses: None,
+                head_len_max: HEAD_LEN_MAX,
                 caller: Arc::new(Caller { peer, remote: None, confirmation: Default::default() }),
                 activity: ConnectionActivity::new(),
                 woken_queries: woken_queries.clone(),
             };
             let (mut near, far) = tokio::io::duplex(1024);
-            let server = protocol(BUFFER_LEN_MIN, woken.clone());
+            let server = protocol(HEAD_LEN_MAX, woken.clone());
             let served = async move { server.serve_connection(TokioIo::new(far), service).await };
             tokio::spawn(woken.run(served.boxed()));
             near.write_all(format!("GET {path} HTTP/1.1\r\n\r\n").as_bytes()).await.unwrap();

@@ -22,6 +22,7 @@ use api::rpc::acl::Confidential;
 use bytes::Bytes;
 use imbl::Vector;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
+use topology::Datacenter;
 use uuid::Uuid;
 
 use super::{
@@ -115,6 +116,11 @@ impl StagedSnapshot {
     /// Checks the parts that have arrived.
     pub fn check(&self) -> Result<(), SnapshotFormatError> {
         self.decoded.as_ref().map(|_| ()).map_err(Clone::clone)
+    }
+
+    /// Returns where the snapshot was saved; `None` if it does not say so.
+    pub fn datacenter(&self) -> Option<&Datacenter> {
+        self.decoded.as_ref().ok()?.datacenter()
     }
 
     /// Returns the state in a complete snapshot.

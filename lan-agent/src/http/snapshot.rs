@@ -11,8 +11,8 @@ use std::{sync::Arc, time::Duration};
 use api::rpc::{
     Answer, Operation, RpcError, RpcRequest,
     snapshot::{
-        ConversionReport, GZIP, GlobalChanges, PART_LEN_AIM, RestoreReport, SnapshotPart,
-        SnapshotRequest,
+        ConversionReport, GZIP, GlobalChanges, PART_LEN_AIM, RestoreReport, RestoreRequest,
+        SnapshotPart, SnapshotRequest,
     },
 };
 use axum::{
@@ -26,6 +26,7 @@ use http_body_util::BodyExt;
 use primitives::series;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
+use topology::Datacenter;
 use tracing::warn;
 use uuid::Uuid;
 
@@ -151,13 +152,23 @@ pub(super) async fn preview(cx: RequestContext) -> ApiResult {
 
 async fn receive(mut cx: RequestContext, mode: RestoreMode) -> Result<RestoreReport, RequestError> {
     let transfer = SnapshotTransfer::new(&cx)?;
-    let global = cx.query.is_true("global-records");
+    let wanted = restore_request(&cx);
     let mut body = BodyParts { body: cx.take_body(), received: BytesMut::new() };
-    let restored = transfer.restore(&mut body, mode, global).await;
+    let restored = async { transfer.restore(&mut body, mode, wanted?).await }.await;
     if restored.is_err() {
         body.discard().await;
     }
     restored
+}
+
+/// Returns the request for a snapshot that has no parts yet.
+fn restore_request(cx: &RequestContext) -> Result<RestoreRequest, RequestError> {
+    let global = cx.query.is_true("global-records");
+    let keeps_global = !global && cx.query.get("global-records").is_some();
+    let from = cx.query.get("from-datacenter").map(Datacenter::new).transpose();
+    let from = from
+        .map_err(|error| RequestError::bad_request(format!("Invalid from-datacenter: {error}")))?;
+    Ok(RestoreRequest { id: cx.agent.new_request_id().0, parts: 0, global, keeps_global, from })
 }
 
 impl SnapshotTransfer {
@@ -227,16 +238,18 @@ impl SnapshotTransfer {
         &self,
         body: &mut BodyParts,
         mode: RestoreMode,
-        global: bool,
+        wanted: RestoreRequest,
     ) -> Result<RestoreReport, RequestError> {
-        let id = self.agent.new_request_id().0;
-        let mut upload = Upload { transfer: self, id, ends_on_drop: true };
+        let id = wanted.id;
+        let is_dry_run = mode == RestoreMode::Preview;
+        let mut upload = Upload { transfer: self, id, is_dry_run, ends_on_drop: true };
         let restore = async {
             let (parts, conversion) = upload.send(body).await?;
+            let wanted = RestoreRequest { parts, ..wanted };
             // An empty body is rejected there, if the token permits a restore at all.
             let request = match mode {
-                RestoreMode::Restore => SnapshotRequest::Restore { id, parts, global },
-                RestoreMode::Preview => SnapshotRequest::Preview { id, parts, global },
+                RestoreMode::Restore => SnapshotRequest::Restore(wanted),
+                RestoreMode::Preview => SnapshotRequest::Preview(wanted),
             };
             let answer = self.call(request).await?;
             let global_changes = serde_json::from_slice::<GlobalChanges>(&answer.body).ok();
@@ -245,7 +258,7 @@ impl SnapshotTransfer {
         let restored = restore.await;
 
         upload.ends_on_drop = false;
-        if restored.is_err() || mode == RestoreMode::Preview {
+        if restored.is_err() || is_dry_run {
             upload.transfer.cancel(id).await;
         }
         restored
@@ -262,6 +275,7 @@ impl SnapshotTransfer {
 struct Upload<'a> {
     transfer: &'a SnapshotTransfer,
     id: Uuid,
+    is_dry_run: bool,
     /// Whether the client has disconnected if this is dropped.
     ends_on_drop: bool,
 }
@@ -298,7 +312,8 @@ impl Upload<'_> {
     }
 
     async fn upload(&self, part: u32, data: Bytes) -> Result<(), RpcError> {
-        let upload = SnapshotRequest::Upload { id: self.id, part, data: data.into() };
+        let Self { id, is_dry_run, .. } = *self;
+        let upload = SnapshotRequest::Upload { id, part, data: data.into(), is_dry_run };
         self.transfer.call(upload).await.map(drop)
     }
 
@@ -308,11 +323,11 @@ impl Upload<'_> {
         first: Bytes,
         body: &mut BodyParts,
     ) -> Result<SnapshotPart, RequestError> {
-        let id = self.id;
+        let Self { id, is_dry_run, .. } = *self;
         let mut part = 0;
         let mut next = Some(first);
         while let Some(data) = next {
-            let import = SnapshotRequest::Import { id, part, data: data.into() };
+            let import = SnapshotRequest::Import { id, part, data: data.into(), is_dry_run };
             self.transfer.call(import).await?;
             part += 1;
             next = body.next().await?;

@@ -78,7 +78,7 @@ const BY_PATH: [WriteParams; 11] = [
     WriteParams { prefix: "/v1/session/create", ..NONE },
     WriteParams {
         prefix: "/v1/snapshot",
-        others: &["global-records"],
+        others: &["from-datacenter", "global-records"],
         misplaced: &["dry-run"],
         ..NONE
     },

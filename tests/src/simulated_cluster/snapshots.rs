@@ -2,7 +2,7 @@
 
 use api::rpc::{
     Answer, Operation,
-    snapshot::{SnapshotPart, SnapshotRequest},
+    snapshot::{RestoreRequest, SnapshotPart, SnapshotRequest},
 };
 use bytes::{Bytes, BytesMut};
 use uuid::Uuid;
@@ -24,8 +24,19 @@ pub fn save(mut request: impl FnMut(Operation) -> Answer) -> Bytes {
     snapshot.freeze()
 }
 
-/// Restores a snapshot that fits into one part, without its global records if others have newer ones.
+/// Restores a snapshot that fits into one part.
 pub fn restore(snapshot: Bytes, id: Uuid, mut request: impl FnMut(Operation) -> Answer) {
-    request(Operation::Snapshot(SnapshotRequest::Upload { id, part: 0, data: snapshot.into() }));
-    request(Operation::Snapshot(SnapshotRequest::Restore { id, parts: 1, global: false }));
+    request(upload(id, 0, snapshot));
+    request(finish(id, 1));
+}
+
+/// Returns the request that uploads a part for a restore.
+pub fn upload(id: Uuid, part: u32, data: Bytes) -> Operation {
+    Operation::Snapshot(SnapshotRequest::Upload { id, part, data: data.into(), is_dry_run: false })
+}
+
+/// Returns the request that restores the uploaded parts, without any options.
+pub fn finish(id: Uuid, parts: u32) -> Operation {
+    let wanted = RestoreRequest { id, parts, ..RestoreRequest::default() };
+    Operation::Snapshot(SnapshotRequest::Restore(wanted))
 }

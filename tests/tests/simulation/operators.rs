@@ -12,7 +12,6 @@ use api::rpc::{
     acl::Confidential,
     keyring::{KeyringRequest, PoolKeys},
     operation::RaftChange,
-    snapshot::SnapshotRequest,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -23,7 +22,7 @@ use rand::{
 };
 use tests::{
     fault_schedule::{ActiveFaults, FaultSchedule, ScheduleConfig},
-    simulated_cluster::{ServerSettings, SimulatedCluster},
+    simulated_cluster::{ServerSettings, SimulatedCluster, snapshots},
 };
 use uuid::Uuid;
 
@@ -261,8 +260,7 @@ impl Operator {
 
     fn restore(&mut self) {
         let before = self.values();
-        let snapshot =
-            tests::simulated_cluster::snapshots::save(|operation| self.repeat(operation));
+        let snapshot = snapshots::save(|operation| self.repeat(operation));
         self.repeat(Operation::Write(RecordWrite::KvDeleteTree { prefix: "key-".to_owned() }));
         self.repeat(Operation::Write(RecordWrite::KvPut {
             key: "later".to_owned(),
@@ -275,16 +273,10 @@ impl Operator {
                 let id = Uuid::from_u128(operator.rng.random());
                 let mut parts = 0;
                 for data in snapshot.chunks(snapshot.len().div_ceil(3)) {
-                    let data = Bytes::copy_from_slice(data).into();
-                    let upload = SnapshotRequest::Upload { id, part: parts, data };
-                    operator.request(Operation::Snapshot(upload))?;
+                    operator.request(snapshots::upload(id, parts, Bytes::copy_from_slice(data)))?;
                     parts += 1;
                 }
-                operator.request(Operation::Snapshot(SnapshotRequest::Restore {
-                    id,
-                    parts,
-                    global: false,
-                }))
+                operator.request(snapshots::finish(id, parts))
             });
         });
         assert_eq!(self.values(), before, "the restored keys");

@@ -6,14 +6,17 @@ use std::{
 };
 
 use api::rpc::{
-    Answer, KvOp, KvVerb, Operation, RecordWrite, TxnOp,
+    Answer, KvOp, KvVerb, Operation, RecordWrite, RpcError, TxnOp,
     snapshot::{GlobalChanges, GlobalOutcome, SnapshotRequest},
 };
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tests::{
     rpc_store::rpc_request,
-    simulated_cluster::{SimulatedCluster, snapshots::save},
+    simulated_cluster::{
+        SimulatedCluster,
+        snapshots::{finish, save, upload},
+    },
 };
 use tokio::time::sleep;
 use uuid::Uuid;
@@ -103,11 +106,7 @@ fn all_servers_restore_the_same_state_if_some_fail_meanwhile() {
         let id = Uuid::from_u128(7);
         let count = u32::try_from(parts.len()).unwrap();
         for (part, data) in (0..).zip(parts) {
-            datacenter.request(Operation::Snapshot(SnapshotRequest::Upload {
-                id,
-                part,
-                data: data.into(),
-            }));
+            datacenter.request(upload(id, part, data));
             if part as usize == first {
                 datacenter.restart(None);
             }
@@ -115,11 +114,7 @@ fn all_servers_restore_the_same_state_if_some_fail_meanwhile() {
                 datacenter.restart(Some(rng.random_range(0..SERVERS)));
             }
         }
-        datacenter.request(Operation::Snapshot(SnapshotRequest::Restore {
-            id,
-            parts: count,
-            global: false,
-        }));
+        datacenter.request(finish(id, count));
 
         let is_restored = |cluster: &SimulatedCluster, server| {
             let Some(state) = cluster.state(server) else { return false };
@@ -134,6 +129,27 @@ fn all_servers_restore_the_same_state_if_some_fail_meanwhile() {
             states.iter().all(|state| state.kv() == states[0].kv() && state.staged().is_none())
         );
     }
+}
+
+#[test]
+fn a_dry_run_does_not_cancel_a_restore() {
+    let mut datacenter = Datacenter::start(1);
+    datacenter.set_all("old");
+    let snapshot = save(|operation| datacenter.request(operation));
+    datacenter.set_all("new");
+    let [restore, dry_run] = [1, 2].map(Uuid::from_u128);
+    let data = snapshot.clone().into();
+    let dry_run = SnapshotRequest::Upload { id: dry_run, part: 0, data, is_dry_run: true };
+    let dry_run = Operation::Snapshot(dry_run);
+
+    datacenter.request(upload(restore, 0, snapshot));
+    let leader = datacenter.cluster.leader().unwrap();
+    let refusal = datacenter.cluster.request(leader, dry_run.clone());
+    assert!(matches!(refusal, Err(RpcError::Busy(_))), "{refusal:?}");
+    datacenter.request(finish(restore, 1));
+
+    assert_eq!(datacenter.cluster.state(leader).unwrap().kv().get("k0").unwrap().value, "old");
+    datacenter.request(dry_run);
 }
 
 #[test]
@@ -160,10 +176,8 @@ fn rebuilt_primary_does_not_list_records_as_deleted_before_it_has_them_back() {
         cluster.run(Duration::from_secs(3));
 
         let id = Uuid::from_u128(1);
-        let upload = SnapshotRequest::Upload { id, part: 0, data: snapshot.into() };
-        cluster.request(0, Operation::Snapshot(upload)).unwrap();
-        let restore = SnapshotRequest::Restore { id, parts: 1, global: false };
-        let answer = cluster.request(0, Operation::Snapshot(restore)).unwrap();
+        cluster.request(0, upload(id, 0, snapshot)).unwrap();
+        let answer = cluster.request(0, finish(id, 1)).unwrap();
 
         let changes: GlobalChanges = serde_json::from_slice(&answer.body).unwrap();
         assert_eq!(changes.outcome, GlobalOutcome::Kept, "seed {seed}");

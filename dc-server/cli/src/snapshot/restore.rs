@@ -16,9 +16,6 @@ use client::exchange::RequestBody;
 use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
-use serde::de::IgnoredAny;
-use state::consul_snapshot::RecordKind;
-use topology::Datacenter;
 
 use super::{
     consul,
@@ -46,48 +43,32 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
            newer version, is rejected and changes nothing. With ACLs, this requires the\n\
            permission acl:write.\n\n    \
            $ % snapshot restore backup.snap\n\n\
-           In the primary datacenter, this also replaces the configuration entries and the global\n\
-           ACL records of all datacenters, so that revoked tokens become valid again. But a primary\n\
-           that was rebuilt since the snapshot keeps the records that other datacenters have. The\n\
-           command lists the changes that it has undone or kept.\n\n\
+           The snapshot of another datacenter is rejected, unless -from-datacenter names it.\n\n\
+           In a federation, the configuration entries and the global ACL records stay as they are.\n\
+           With -global-records, a restore of the primary datacenter replaces them in all\n\
+           datacenters, so that revoked tokens become valid again. The command lists the changes\n\
+           that it has undone or kept.\n\n\
            FILE can also be a snapshot of Consul. The output lists the records in it that Causeway\n\
-           does not have.",
+           does not have. The primary datacenter of a federation then needs -global-records or\n\
+           -global-records=false.",
     flags: flags! {
         "dry-run" => "Only list the changes of global records that would be undone or kept.",
-        "global-records" => "Restore the global records even if the primary datacenter was rebuilt.",
+        "from-datacenter=name" => "Accept a snapshot that was saved in this other datacenter.",
+        "global-records" => "Also restore the global records, in all datacenters.",
     },
     ..CliCommand::for_datacenter(run)
 };
 
-struct VerifiedFile {
-    len: u64,
-    /// Where the snapshot was saved, if the file says so.
-    datacenter: Option<Datacenter>,
-}
-
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let path = call.working_dir.join(PathBuf::from(call.required_argument("FILE")?));
-    let VerifiedFile { len, datacenter } = verify(&path)?;
+    let len = verify(&path)?;
     let file = File::open(&path).map_err(|error| open_error(&path, &error))?;
     // Servers before version 0.4 take every compressed file for a snapshot of Consul.
     let content = reader::content(file, &path)?;
 
-    let target = target_datacenter(call);
-    let warning = target.and_then(|target| warn_of_origin(datacenter.as_ref(), &target));
-    if let Some(warning) = &warning {
-        writeln!(call.io.err, "{warning}")?;
-    }
-
-    if call.args.text("global-records").is_some() && !call.args.is_set("global-records") {
-        writeln!(
-            call.io.err,
-            "Note: -global-records=false is the default. A primary datacenter that was not rebuilt still restores its global records."
-        )?;
-    }
-
     let is_dry_run = call.args.is_set("dry-run");
     let route = if is_dry_run { "/v1/snapshot/dry-run" } else { "/v1/snapshot" };
-    let query = call.args.switches(&["global-records"]);
+    let query = call.args.parameters(&["from-datacenter", "global-records"]);
     let (runtime, mut agent) = call.client()?.into_parts();
     let timeout = RESPONSE_TIMEOUT + Duration::from_secs(len / THROUGHPUT_MIN);
     let restored = runtime.block_on(agent.upload(route, &query, body(content), timeout));
@@ -103,42 +84,10 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if let Some(conversion) = &report.conversion {
         call.print(describe(conversion))?;
     }
-    let is_foreign = datacenter.is_some() && warning.is_some();
     match report.global_changes {
-        // The usual advice, to add -global-records, would spread a mistake to all datacenters.
-        Some(GlobalChanges { outcome: GlobalOutcome::Kept, .. }) if is_foreign => Ok(writeln!(
-            call.io.err,
-            "Configuration entries and global ACL records stay as they are: the snapshot is from another datacenter."
-        )?),
         Some(changes) if is_dry_run => call.print(describe_changes(&changes, "would be")),
         Some(changes) => Ok(writeln!(call.io.err, "{}", describe_changes(&changes, "were"))?),
         None => Ok(()),
-    }
-}
-
-/// Returns the datacenter whose state is replaced; `None` if no server answers, which the restore then reports.
-fn target_datacenter(call: &Invocation<'_>) -> Option<String> {
-    if let Some(name) = call.args.text("datacenter") {
-        return Some(name.to_owned());
-    }
-    // This list needs no permission, and begins with the datacenter of the agent.
-    let response = call.client().ok()?.get("/v1/catalog/datacenters", &[]).ok()?;
-    let names: Vec<String> = response.json().ok()?;
-    names.into_iter().next()
-}
-
-/// Returns `None` if the snapshot was saved in the target datacenter.
-fn warn_of_origin(origin: Option<&Datacenter>, target: &str) -> Option<String> {
-    match origin {
-        Some(origin) if origin.as_str().eq_ignore_ascii_case(target) => None,
-        Some(origin) => Some(format!(
-            "Warning: this snapshot was saved in {origin}, not in {target}. Restoring it replaces the data of {target}\n\
-             with the data of {origin}. To restore {origin} instead, use -datacenter={origin}.\n\
-             Only a snapshot of {target} can undo this."
-        )),
-        None => Some(format!(
-            "Note: this snapshot does not name its datacenter. Restoring it replaces the data of {target}."
-        )),
     }
 }
 
@@ -180,32 +129,22 @@ fn describe_changes(changes: &GlobalChanges, tense: &str) -> String {
             if list.is_empty() { " none" } else { &list }
         ),
         GlobalOutcome::Kept => format!(
-            "The snapshot is from an earlier cluster, and other datacenters have newer configuration entries and\n\
-             global ACL records. These changes since the snapshot {tense} kept:{list}\n{advice}"
+            "Other datacenters share the configuration entries and global ACL records.\n\
+             These changes since the snapshot {tense} kept:{list}\n{advice}"
         ),
     }
 }
 
-fn verify(path: &Path) -> anyhow::Result<VerifiedFile> {
-    let mut datacenter: Option<Datacenter> = None;
+/// Returns the length of the content.
+fn verify(path: &Path) -> anyhow::Result<u64> {
     if let Some(file) = consul::open(path)? {
-        consul::inspect(&file, path, |record| {
-            if datacenter.is_none() && record.kind == RecordKind::REGISTER {
-                datacenter =
-                    record.to_json()["Datacenter"].as_str().and_then(|name| name.parse().ok());
-            }
-        })?;
-        return Ok(VerifiedFile { len: file.metadata()?.len(), datacenter });
+        consul::inspect(&file, path, |_| {})?;
+        return Ok(file.metadata()?.len());
     }
 
     let mut snapshot = SnapshotReader::open(path)?;
-    while let Some(frame) = snapshot.next_frame()? {
-        // The servers decide whether they can decode the snapshot: they may have a later version.
-        if let Ok(Some(header)) = frame.header::<IgnoredAny>() {
-            datacenter = header.datacenter().cloned();
-        }
-    }
-    Ok(VerifiedFile { len: snapshot.bytes_read(), datacenter })
+    while snapshot.next_frame()?.is_some() {}
+    Ok(snapshot.bytes_read())
 }
 
 /// Describes which records of Consul were restored.
@@ -232,28 +171,4 @@ fn body(file: Content) -> RequestBody {
         Ok((len > 0).then(|| (Frame::data(Bytes::from(chunk)), file)))
     });
     StreamBody::new(chunks).boxed_unsync()
-}
-
-#[cfg(test)]
-mod tests {
-    use state::{ReplicatedState, snapshot::SnapshotEncoder};
-
-    use super::*;
-
-    fn warning(saved_in: Option<&str>, target: &str) -> Option<String> {
-        let origin = saved_in.map(|name| name.parse().unwrap());
-        let mut encoder = SnapshotEncoder::with_datacenter(ReplicatedState::default(), (), origin);
-        let mut file = tempfile::NamedTempFile::new().unwrap();
-        while let Some(chunk) = encoder.next_chunk().unwrap() {
-            file.write_all(&chunk).unwrap();
-        }
-        warn_of_origin(verify(file.path()).unwrap().datacenter.as_ref(), target)
-    }
-
-    #[test]
-    fn only_a_snapshot_of_the_same_datacenter_has_no_warning() {
-        assert_eq!(warning(Some("dc1"), "dc1"), None);
-        assert!(warning(Some("dc2"), "dc1").unwrap().contains("saved in dc2, not in dc1"));
-        assert!(warning(None, "dc1").unwrap().contains("does not name its datacenter"));
-    }
 }

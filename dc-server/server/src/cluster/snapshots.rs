@@ -10,9 +10,13 @@ use api::{
     go_json,
     rpc::{
         Answer, AnswerMeta, RpcError, RpcRequest,
-        snapshot::{ConversionReport, GlobalChanges, GlobalOutcome, SnapshotPart, SnapshotRequest},
+        snapshot::{
+            ConversionReport, GlobalChanges, GlobalOutcome, RestoreRequest, SnapshotPart,
+            SnapshotRequest,
+        },
     },
 };
+use bytes::Bytes;
 use host::blocking::in_place;
 use raft::{RaftLeader, RaftServer, ReadConsistency};
 use state::{
@@ -21,8 +25,8 @@ use state::{
     restore::{ABANDONED, RestoreScope},
     snapshot::SnapshotFormatError,
 };
-use tokio::time::sleep;
-use topology::Primary;
+use tokio::{sync::Semaphore, time::sleep};
+use topology::{Datacenter, Primary};
 use tracing::{info, warn};
 use uuid::Uuid;
 use wan_federation::health::timeline::TimelineEventKind;
@@ -40,22 +44,21 @@ pub(crate) struct Snapshots {
     context: Arc<Context>,
     saves: OpenSaves,
     import: PendingImport,
+    /// Admits one part at a time, so that no restore begins between the check of a dry run and its write.
+    staging: Semaphore,
     /// Whether the configuration has addresses of other datacenters.
     joins_wan: bool,
 }
 
-/// A snapshot whose parts are in the Raft log.
-#[derive(Clone, Copy)]
-struct Upload {
-    id: Uuid,
-    parts: u32,
-    /// Whether the operator has asked for its global records.
-    global: bool,
-}
-
 impl Snapshots {
     pub(crate) fn new(context: Arc<Context>, joins_wan: bool) -> Self {
-        Self { context, saves: OpenSaves::default(), import: PendingImport::default(), joins_wan }
+        Self {
+            context,
+            saves: OpenSaves::default(),
+            import: PendingImport::default(),
+            staging: Semaphore::new(1),
+            joins_wan,
+        }
     }
 
     /// Saves from the state of this server, and restores as the leader.
@@ -80,26 +83,13 @@ impl Snapshots {
                 Ok(Answer::plain(self.save_part(*id, *part)?.encode()))
             }
             SnapshotRequest::Next { server, .. } => self.forward_to_server(request, *server).await,
-            SnapshotRequest::Upload { id, part, data } => {
-                let id = *id;
-                let part = *part;
-                let data = data.clone();
-                let applied = self
-                    .context
-                    .write(request, &WriteOp::StageSnapshot { id, part, data }, None)
-                    .await?;
-                let state = self.context.raft.view().load();
-                let staged = state.staged().filter(|staged| staged.id() == id);
-                let checked = staged.map_or(Ok(()), |staged| staged.check());
-                checked.map_err(invalid)?;
-                Ok(self.restore_answer(&applied)?)
+            SnapshotRequest::Upload { id, part, data, is_dry_run } => {
+                self.stage(request, *id, *part, data.0.clone(), *is_dry_run).await
             }
-            &SnapshotRequest::Restore { id, parts, global } => {
-                self.restore(request, Upload { id, parts, global }).await
-            }
-            &SnapshotRequest::Preview { id, parts, global } => {
+            SnapshotRequest::Restore(wanted) => self.restore(request, wanted).await,
+            SnapshotRequest::Preview(wanted) => {
                 let primary = self.context.primary.current();
-                Ok(json(&self.preview(request, Upload { id, parts, global }, &primary).await?))
+                Ok(json(&self.preview(request, wanted, &primary).await?))
             }
             SnapshotRequest::Cancel { id } => {
                 self.import.remove(*id);
@@ -107,8 +97,8 @@ impl Snapshots {
                     self.context.write(request, &WriteOp::CancelRestore { id: *id }, None).await?;
                 Ok(self.restore_answer(&applied)?)
             }
-            SnapshotRequest::Import { id, part, data } => {
-                self.import.add(*id, *part, data.0.clone())?;
+            SnapshotRequest::Import { id, part, data, is_dry_run } => {
+                self.import.add(*id, *part, data.0.clone(), *is_dry_run)?;
                 Ok(Answer::plain("true"))
             }
             SnapshotRequest::Convert { id, parts } => {
@@ -173,10 +163,40 @@ impl Snapshots {
         Err(RpcError::Failed(text).into())
     }
 
+    /// Writes a part of a snapshot to the Raft log. A first part replaces the parts of another upload.
+    async fn stage(
+        &self,
+        request: &RpcRequest,
+        id: Uuid,
+        part: u32,
+        data: Bytes,
+        is_dry_run: bool,
+    ) -> Result<Answer, RetryReason> {
+        let raft = &self.context.raft;
+        let _turn = self.staging.acquire().await;
+        if is_dry_run {
+            raft.confirm_leadership(ReadConsistency::Index).await?;
+            if raft.view().load().staged().is_some_and(|staged| staged.id() != id) {
+                return Err(upload_in_progress().into());
+            }
+        }
+
+        let op = WriteOp::StageSnapshot { id, part, data: data.into() };
+        let applied = self.context.write(request, &op, None).await?;
+        let state = raft.view().load();
+        let staged = state.staged().filter(|staged| staged.id() == id);
+        staged.map_or(Ok(()), |staged| staged.check()).map_err(invalid)?;
+        Ok(self.restore_answer(&applied)?)
+    }
+
     /// Replaces the state with an uploaded snapshot, after checking that it is complete.
-    async fn restore(&self, request: &RpcRequest, upload: Upload) -> Result<Answer, RetryReason> {
+    async fn restore(
+        &self,
+        request: &RpcRequest,
+        wanted: &RestoreRequest,
+    ) -> Result<Answer, RetryReason> {
         let primary = self.context.primary.current();
-        let changes = self.preview(request, upload, &primary).await?;
+        let changes = self.preview(request, wanted, &primary).await?;
         let (scope, epoch) = match changes.outcome {
             GlobalOutcome::Undone => (RestoreScope::Primary, Some(primary.epoch)),
             GlobalOutcome::Kept | GlobalOutcome::NotPrimary => (RestoreScope::Secondary, None),
@@ -191,7 +211,7 @@ impl Snapshots {
         let now_ms = is_supported.then(|| self.context.unix_time_ms());
         let marks_nodes = self.context.raft.check_support(CommandGroup::Confirmation).is_ok();
         let notes_sizes = all_servers_know(&self.context.pool.members(), REBUILDS_REVISION);
-        let Upload { id, parts, .. } = upload;
+        let RestoreRequest { id, parts, .. } = *wanted;
         let op = WriteOp::RestoreSnapshot { id, parts, scope, now_ms, marks_nodes, notes_sizes };
         let actor = self.context.actor(request);
         let applied = self.context.write(request, &op, epoch).await?;
@@ -218,14 +238,15 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Checks that an uploaded snapshot is complete, and returns what restoring it does to the global
-    /// records.
+    /// Checks that an uploaded snapshot is complete and belongs here, and returns what restoring it does to the
+    /// global records.
     async fn preview(
         &self,
         request: &RpcRequest,
-        Upload { id, parts, global }: Upload,
+        wanted: &RestoreRequest,
         primary: &Primary,
     ) -> Result<GlobalChanges, RetryReason> {
+        let RestoreRequest { id, parts, .. } = *wanted;
         if parts == 0 {
             return Err(invalid(SnapshotFormatError::Empty).into());
         }
@@ -233,20 +254,25 @@ impl Snapshots {
         // No server can apply the command to an invalid snapshot, so this must be certain.
         self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
         let state = self.context.raft.view().load();
-        let snapshot = match state.staged().filter(|staged| staged.has_parts(id, parts)) {
-            Some(staged) => in_place(|| staged.state()).map_err(invalid)?,
+        let staged = match state.staged().filter(|staged| staged.has_parts(id, parts)) {
+            Some(staged) => staged,
             // A retry gets the first result of the write. The earlier records are no longer known.
             None if state.requests().get(request.request_id).is_some() => {
                 return Ok(GlobalChanges::default());
             }
             None => return Err(RpcError::Failed(ABANDONED.to_owned()).into()),
         };
+        let snapshot = in_place(|| staged.state()).map_err(invalid)?;
+        let home = &self.context.home;
+        let is_own = snapshot.cluster().is_some() && snapshot.cluster() == state.cluster();
+        let origin = staged.datacenter().or(is_own.then_some(home));
+        check_origin(origin, wanted.from.as_ref(), home)?;
         drop(state);
 
-        if primary.dc != self.context.home {
+        if primary.dc != *home {
             return Ok(GlobalChanges::default());
         }
-        Ok(self.global_changes(&snapshot, global).await?)
+        self.global_changes(&snapshot, wanted).await
     }
 
     fn restore_answer(&self, applied: &ApplyResult) -> Result<Answer, RpcError> {
@@ -254,6 +280,50 @@ impl Snapshots {
     }
 }
 
+/// Refuses a snapshot unless it was saved in the datacenter that the operator has `named`, or by default in this one.
+fn check_origin(
+    origin: Option<&Datacenter>,
+    named: Option<&Datacenter>,
+    home: &Datacenter,
+) -> Result<(), RpcError> {
+    let expected = named.unwrap_or(home);
+    match origin {
+        Some(origin) if origin == home && expected != home => {
+            Err(invalid(format!("from {home}, not from {expected}: omit from-datacenter")))
+        }
+        Some(origin) if origin != expected => Err(invalid(format!(
+            "from {origin}, not from {expected}. To restore {origin}, add -datacenter={origin} (over HTTP: ?dc={origin}). \
+             To replace the data of {home} with the data of {origin}, use causeway snapshot restore \
+             -from-datacenter={origin} (over HTTP: ?from-datacenter={origin})"
+        ))),
+        None if named.is_none() => Err(invalid(format!(
+            "from another cluster, and does not name its datacenter. If it was saved in {home}, use causeway \
+             snapshot restore -from-datacenter={home} (over HTTP: ?from-datacenter={home})"
+        ))),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn upload_in_progress() -> RpcError {
+    RpcError::Busy("another snapshot is being restored: repeat the dry run afterwards".to_owned())
+}
+
 fn invalid(error: impl Display) -> RpcError {
     RpcError::Bad(format!("cannot restore the snapshot, nothing was changed: the file is {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_must_come_from_the_named_datacenter_or_by_default_from_this_one() {
+        let [dc1, dc2, dc3] = ["dc1", "dc2", "dc3"].map(|name| Datacenter::new(name).unwrap());
+        let names = [None, Some(&dc1), Some(&dc2), Some(&dc3)];
+        let accepted = |origin| names.map(|named| check_origin(origin, named, &dc1).is_ok());
+
+        assert_eq!(accepted(Some(&dc1)), [true, true, false, false]);
+        assert_eq!(accepted(Some(&dc2)), [false, false, true, false]);
+        assert_eq!(accepted(None), [false, true, true, true]);
+    }
 }

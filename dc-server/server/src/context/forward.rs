@@ -208,6 +208,12 @@ impl Context {
         all.filter(|dc| *dc != self.home).collect()
     }
 
+    /// Returns whether an address in `retry_join_wan` has not answered yet. A single datacenter may list its own servers there.
+    pub(crate) async fn has_unreached_wan_address(&self) -> bool {
+        let Some(federation) = &self.federation else { return false };
+        !federation.report().await.is_ok_and(|report| report.has_joined_all)
+    }
+
     /// Returns whether a datacenter is marked as lost.
     pub(crate) fn is_lost(&self, dc: &Datacenter) -> bool {
         let mut known = self.federation.iter().flat_map(Federation::datacenters);

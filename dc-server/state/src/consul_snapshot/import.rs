@@ -20,6 +20,7 @@ use bytes::Bytes;
 use primitives::msgpack;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
+use topology::Datacenter;
 
 use self::acl::ImportedAcl;
 use super::{
@@ -41,6 +42,8 @@ use crate::{
 pub struct ImportedSnapshot {
     pub state: ReplicatedState,
     pub report: ConversionReport,
+    /// The datacenter of its first node that names one.
+    pub datacenter: Option<Datacenter>,
 }
 
 #[derive(Default)]
@@ -51,6 +54,7 @@ struct Importer {
     intentions: Vec<Value>,
     intention_notes: Vec<IntentionNote>,
     report: ConversionReport,
+    datacenter: Option<Datacenter>,
 }
 
 /// What happened to a record.
@@ -187,6 +191,9 @@ impl Importer {
         if !value["PeerName"].as_str().unwrap_or_default().is_empty() {
             return Err("imported from a cluster peer".to_owned());
         }
+        if self.datacenter.is_none() {
+            self.datacenter = value["Datacenter"].as_str().and_then(|name| name.parse().ok());
+        }
         let (_, registration) = definition::registration(value).map_err(|it| it.message())?;
         let Registration { node, service, checks, .. } = registration;
         let registration = Registration {
@@ -267,12 +274,12 @@ impl Importer {
         }
         self.intention_notes.iter().for_each(|note| self.report.add_note(note.to_string()));
         self.release_lost_locks();
-        let Self { mut state, acl, report, .. } = self;
+        let Self { mut state, acl, report, datacenter, .. } = self;
         state.acl = acl.finish();
         state.skip_to(last_index);
         state.kv.restore_indexes(last_index, 0);
         state.sessions.restore_index(last_index);
-        ImportedSnapshot { state, report }
+        ImportedSnapshot { state, report, datacenter }
     }
 
     /// Releases keys whose session is missing: nobody else could.

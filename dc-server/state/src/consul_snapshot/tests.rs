@@ -145,7 +145,7 @@ fn records() -> Records {
 
 #[test]
 fn all_records_of_consul_1_8_are_converted() {
-    let ImportedSnapshot { state, report } = records().import();
+    let ImportedSnapshot { state, report, .. } = records().import();
     assert_eq!(report.skipped.len(), 0, "{report:?}");
     assert_eq!(state.applied(), 70);
     assert_eq!(&*state.kv().get("binary").unwrap().value, [0, 0xff, 1]);
@@ -287,7 +287,7 @@ fn entries_of_current_versions_lack_fields_and_have_hidden_ones() {
         .with_entry(&json!({ "Kind": "service-resolver", "Name": "api", "RequestTimeout": -1, "ConnectTimeout": -1 }));
     records.0.push(22);
     value::encode_bytes(&mut records.0, &mesh).unwrap();
-    let ImportedSnapshot { state, report } = records.import();
+    let ImportedSnapshot { state, report, .. } = records.import();
     assert!(state.config_entries().get("mesh", "mesh").is_some());
     let resolver = state.config_entries().get("service-resolver", "api").unwrap();
     assert!(resolver.definition.body.contains(r#""RequestTimeout":"-1ns""#));

@@ -6,6 +6,7 @@ use api::{acl_record::AclDefinition, rpc::RequestId};
 use bytes::Bytes;
 use imbl::Vector;
 use serde::de::DeserializeOwned;
+use topology::Datacenter;
 
 use super::{
     MaintenanceFrame, SnapshotHeader,
@@ -52,6 +53,11 @@ impl<M: DeserializeOwned> SnapshotDecoder<M> {
             added.map_err(|orphan| frame.damaged(orphan))?;
         }
         Ok(())
+    }
+
+    /// Returns where the snapshot was saved, if its header has arrived and says so.
+    pub fn datacenter(&self) -> Option<&Datacenter> {
+        self.header.as_ref()?.datacenter()
     }
 
     /// Returns the state and the metadata, after all bytes have been processed.

@@ -31,7 +31,7 @@ impl SnapshotEncoder {
         Self::with_datacenter(state, meta, None)
     }
 
-    /// Also names the datacenter of the state, so that a restore in another datacenter can warn.
+    /// Also names the datacenter of the state, so that another datacenter can refuse to restore it.
     pub fn with_datacenter(
         state: ReplicatedState,
         meta: impl Serialize,

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use primitives::msgpack;
 use serde::{Deserialize, Serialize};
+use topology::Datacenter;
 use uuid::Uuid;
 
 use super::{RpcError, acl::Confidential};
@@ -51,19 +52,15 @@ pub enum SnapshotRequest {
         /// The number of the part. The first one is 0.
         part: u32,
         data: Confidential<Bytes>,
+        /// A dry run is refused instead of replacing another upload.
+        #[serde(default)]
+        is_dry_run: bool,
     },
     /// Replaces the state with the uploaded snapshot, and returns [`GlobalChanges`]. Versions before
     /// 0.5.0 return `true`, and always restore the global records in a primary datacenter.
-    Restore {
-        id: Uuid,
-        /// The number of uploaded parts.
-        parts: u32,
-        /// Whether the global records are restored even in a primary datacenter that was rebuilt.
-        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        global: bool,
-    },
+    Restore(RestoreRequest),
     /// Returns what `Restore` would return, and changes nothing.
-    Preview { id: Uuid, parts: u32, global: bool },
+    Preview(RestoreRequest),
     /// Deletes the uploaded parts.
     Cancel { id: Uuid },
     /// Transfers a part of a snapshot of Consul that will be converted.
@@ -73,6 +70,9 @@ pub enum SnapshotRequest {
         /// The number of the part. The first one is 0.
         part: u32,
         data: Confidential<Bytes>,
+        /// As for `Upload`.
+        #[serde(default)]
+        is_dry_run: bool,
     },
     /// Converts the snapshot of Consul, and returns the first [`SnapshotPart`] of the result.
     Convert {
@@ -80,6 +80,22 @@ pub enum SnapshotRequest {
         /// The number of transferred parts.
         parts: u32,
     },
+}
+
+/// An uploaded snapshot, and what the operator has asked for.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RestoreRequest {
+    pub id: Uuid,
+    /// The number of uploaded parts.
+    pub parts: u32,
+    /// `global-records`: the snapshot replaces the global records although other datacenters have them.
+    pub global: bool,
+    /// `global-records=false`: other datacenters keep their global records although the snapshot is one of Consul.
+    pub keeps_global: bool,
+    /// `from-datacenter`: where the snapshot was saved. `None` stands for the datacenter that is restored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<Datacenter>,
 }
 
 /// A part of a snapshot that is being saved.
@@ -135,7 +151,7 @@ pub struct ChangedRecord {
 pub enum GlobalOutcome {
     /// The changes are undone in all datacenters.
     Undone,
-    /// The changes stay, because the primary datacenter was rebuilt and gets them back from the others.
+    /// The changes stay, because other datacenters have them.
     Kept,
     /// The changes stay and are not listed, because another datacenter is the primary.
     #[default]
@@ -190,8 +206,8 @@ impl SnapshotRequest {
             | SnapshotRequest::BeginForConsul
             | SnapshotRequest::Next { .. } => true,
             SnapshotRequest::Upload { .. }
-            | SnapshotRequest::Restore { .. }
-            | SnapshotRequest::Preview { .. }
+            | SnapshotRequest::Restore(_)
+            | SnapshotRequest::Preview(_)
             | SnapshotRequest::Cancel { .. }
             | SnapshotRequest::Import { .. }
             | SnapshotRequest::Convert { .. } => false,
@@ -207,8 +223,8 @@ impl SnapshotRequest {
             SnapshotRequest::Begin
             | SnapshotRequest::BeginForConsul
             | SnapshotRequest::Next { .. }
-            | SnapshotRequest::Restore { .. }
-            | SnapshotRequest::Preview { .. }
+            | SnapshotRequest::Restore(_)
+            | SnapshotRequest::Preview(_)
             | SnapshotRequest::Cancel { .. }
             | SnapshotRequest::Convert { .. } => 0,
         }

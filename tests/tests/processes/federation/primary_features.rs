@@ -174,10 +174,17 @@ async fn use_operations(cluster: &Cluster, servers: [&Server; 2], primary: usize
     std::fs::write(cluster.agents[primary].data_dir().join("acl-bootstrap-reset"), index).unwrap();
     other.call("PUT acl/bootstrap", NO_BODY).await;
 
+    let revoked = server.call("PUT acl/token", json!({})).await;
     let snapshot = server.send(MANAGEMENT, "GET snapshot", &NO_BODY).await.body;
+    server.call(&format!("DELETE acl/token/{}", text(&revoked, "AccessorID")), NO_BODY).await;
+    let restore = format!("/v1/snapshot?token={MANAGEMENT}");
+    server.0.put(&restore, snapshot.clone()).await.unwrap().ok().unwrap();
+    let refusal = server.send(text(&revoked, "SecretID"), "GET acl/token/self", &NO_BODY).await;
+    assert!(refusal.text().contains("ACL not found"), "{}", refusal.text());
+
     let token = server.call("PUT acl/token", json!({ "Description": "later" })).await;
     other.wait_for(text(&token, "SecretID"), "GET acl/token/self", "later").await;
-    let restore = format!("/v1/snapshot?token={MANAGEMENT}");
+    let restore = format!("/v1/snapshot?global-records&token={MANAGEMENT}");
     server.0.put(&restore, snapshot).await.unwrap().ok().unwrap();
     other.wait_for(text(&token, "SecretID"), "GET acl/token/self", "ACL not found").await;
 }

@@ -17,6 +17,23 @@ fn run(cluster: &Cluster, args: &[&str]) -> (String, String) {
     (out, err)
 }
 
+/// Returns the standard error of a command that fails in dc1.
+fn refusal(cluster: &Cluster, args: &[&str]) -> String {
+    let (code, out, err) = cluster.agents[0].run(args);
+    assert_eq!(code, Some(1), "{out}{err}");
+    err
+}
+
+async fn federation() -> Cluster {
+    let mut cluster =
+        Cluster::plan(&["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 }));
+    for agent in &mut cluster.agents {
+        agent.configure(json!({ "primary_datacenter": "dc1" }));
+    }
+    cluster.launch().await;
+    cluster
+}
+
 async fn write(cluster: &Cluster, name: &str) {
     let entry = json!({ "Kind": "service-defaults", "Name": name });
     cluster.agents[0].client().put("/v1/config", entry.to_string()).await.unwrap().ok().unwrap();
@@ -38,13 +55,8 @@ async fn wait_for(cluster: &Cluster, present: &str, absent: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rebuilt_primary_keeps_newer_global_records_unless_the_operator_asks_for_the_old_ones() {
-    let mut cluster =
-        Cluster::plan(&["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 }));
-    for agent in &mut cluster.agents {
-        agent.configure(json!({ "primary_datacenter": "dc1" }));
-    }
-    cluster.launch().await;
+async fn primary_keeps_newer_global_records_unless_the_operator_asks_for_the_old_ones() {
+    let mut cluster = federation().await;
     let client = cluster.agents[0].client();
     let backup = cluster.dir().join("dc1.snap").display().to_string();
     write(&cluster, "old").await;
@@ -55,13 +67,13 @@ async fn rebuilt_primary_keeps_newer_global_records_unless_the_operator_asks_for
     let changes = "\n  created  service-defaults/new\n  deleted  service-defaults/old\n";
 
     let (preview, _) = run(&cluster, &["snapshot", "restore", "-dry-run", &backup]);
-    assert!(
-        preview.ends_with(&format!("would be undone in all datacenters:{changes}")),
-        "{preview}"
-    );
+    assert!(preview.contains(&format!("would be kept:{changes}")), "{preview}");
     let misplaced =
         client.put("/v1/snapshot?dry-run", std::fs::read(&backup).unwrap()).await.unwrap();
     assert_eq!(misplaced.status, StatusCode::BAD_REQUEST);
+    client.kv_put("colour", "red").await.unwrap();
+    run(&cluster, &["snapshot", "restore", &backup]);
+    assert_eq!(client.kv_get("colour").await.unwrap().unwrap().value, "blue");
     wait_for(&cluster, "new", "old").await;
 
     // The new cluster starts before it can reach dc2.
@@ -85,21 +97,47 @@ async fn rebuilt_primary_keeps_newer_global_records_unless_the_operator_asks_for
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_of_another_datacenter_gets_a_warning_instead_of_the_advice_for_a_rebuild() {
-    let mut cluster =
-        Cluster::plan(&["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 }));
-    for agent in &mut cluster.agents {
-        agent.configure(json!({ "primary_datacenter": "dc1" }));
-    }
-    cluster.launch().await;
+async fn snapshot_of_another_datacenter_is_refused_unless_the_operator_names_it() {
+    let cluster = federation().await;
+    let client = cluster.agents[0].client();
     let backup = cluster.dir().join("dc2.snap").display().to_string();
-    run(&cluster, &["snapshot", "save", "-datacenter=dc2", &backup]);
+    for format in ["-format=causeway", "-format=consul"] {
+        until(timeouts::CHANGE, "dc2 has registered its server", async || {
+            let nodes = client.json("/v1/catalog/nodes?dc=dc2").await;
+            nodes.ok().and_then(|nodes| nodes.get(0).map(drop)).ok_or_else(String::new)
+        })
+        .await;
+        client.kv_put("order", "paid").await.unwrap();
+        run(&cluster, &["snapshot", "save", "-datacenter=dc2", format, &backup]);
+
+        let err = refusal(&cluster, &["snapshot", "restore", &backup]);
+        assert!(err.contains("-from-datacenter=dc2"), "{err}");
+        let response = client.put("/v1/snapshot", std::fs::read(&backup).unwrap()).await.unwrap();
+        assert_eq!(response.status, StatusCode::BAD_REQUEST, "{}", response.text());
+        assert!(client.kv_get("order").await.unwrap().is_some());
+
+        let keep = "-global-records=false";
+        run(&cluster, &["snapshot", "restore", "-from-datacenter=dc2", keep, &backup]);
+        assert_eq!(client.kv_get("order").await.unwrap(), None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_of_consul_needs_a_choice_about_the_global_records() {
+    let cluster = federation().await;
+    let backup = cluster.dir().join("consul.snap").display().to_string();
+    write(&cluster, "old").await;
+    run(&cluster, &["snapshot", "save", "-format=consul", &backup]);
+    cluster.agents[0].client().delete(&format!("{ENTRY}/old")).await.unwrap().ok().unwrap();
     write(&cluster, "new").await;
+
+    let err = refusal(&cluster, &["snapshot", "restore", &backup]);
+    assert!(err.contains("-global-records=false"), "{err}");
+    run(&cluster, &["snapshot", "restore", "-global-records=false", &backup]);
     wait_for(&cluster, "new", "old").await;
 
-    let (out, err) = run(&cluster, &["snapshot", "restore", "-dry-run", &backup]);
-    assert!(err.contains("saved in dc2, not in dc1"), "{err}");
-    assert!(!format!("{out}{err}").contains("-global-records"), "{out}{err}");
+    run(&cluster, &["snapshot", "restore", "-global-records", &backup]);
+    wait_for(&cluster, "old", "new").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -123,16 +123,8 @@ impl RebuildTask {
             answered: copies.answered(),
             silent: copies.silent().len(),
             misses_others: (rebuild.earlier.is_federated && copies.answered() == 0)
-                || self.has_unreached_address().await,
+                || (self.joins_wan && context.has_unreached_wan_address().await),
         };
         Ok(global_records(search, context.acl.settings().enabled))
-    }
-
-    /// A single datacenter may list its own servers in `retry_join_wan`.
-    async fn has_unreached_address(&self) -> bool {
-        match self.context.federation.as_ref().filter(|_| self.joins_wan) {
-            Some(federation) => !federation.report().await.is_ok_and(|it| it.has_joined_all),
-            None => false,
-        }
     }
 }

@@ -29,7 +29,7 @@ use tokio::{
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::{SnapshotSource, Snapshots, invalid};
+use super::{SnapshotSource, Snapshots, invalid, upload_in_progress};
 
 /// Maximum size of a compressed snapshot. Larger ones would not fit into memory either.
 const IMPORT_LEN_MAX: usize = 4 * 1024 * 1024 * 1024;
@@ -40,7 +40,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Size of the chunks of an encoded snapshot.
 const CHUNK_LEN: usize = 256 * 1024;
 
-/// The snapshot of Consul that a client is transferring. Another one replaces it: the client of the
+/// The snapshot of Consul that a client is transferring. Another one replaces it, except in a dry run: the client of the
 /// first one may be gone. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct PendingImport(Arc<Mutex<Option<ImportParts>>>);
@@ -54,7 +54,13 @@ pub(super) struct ImportParts {
 }
 
 impl PendingImport {
-    pub(super) fn add(&self, id: Uuid, part: u32, data: Bytes) -> Result<(), RpcError> {
+    pub(super) fn add(
+        &self,
+        id: Uuid,
+        part: u32,
+        data: Bytes,
+        is_dry_run: bool,
+    ) -> Result<(), RpcError> {
         let mut pending = self.0.lock();
         let used = Instant::now();
         match &mut *pending {
@@ -68,6 +74,7 @@ impl PendingImport {
                 import.parts.push_back(data);
                 import.used = used;
             }
+            Some(_) if is_dry_run => return Err(upload_in_progress()),
             _ if part == 0 => {
                 let len = data.len();
                 *pending = Some(ImportParts { id, parts: VecDeque::from([data]), len, used });
@@ -188,7 +195,7 @@ impl Snapshots {
             let notes = &report.notes;
             warn!(?skipped, ?notes, "records of Consul will not be restored");
         }
-        let encoder = SnapshotEncoder::new(snapshot.state, ());
+        let encoder = SnapshotEncoder::with_datacenter(snapshot.state, (), snapshot.datacenter);
         Ok((SnapshotSource::Encoder(encoder.into()), report))
     }
 
@@ -214,5 +221,20 @@ impl Snapshots {
         let encoded = spawn_blocking(encode).await.map_err(io::Error::other).flatten();
         let Chunks(chunks) = encoded.map_err(|error| RpcError::Failed(error.to_string()))?;
         Ok((SnapshotSource::Chunks(chunks), index, report))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_dry_run_does_not_replace_the_transfer_of_a_restore() {
+        let [restore, dry_run] = [1, 2].map(Uuid::from_u128);
+        let pending = PendingImport::default();
+        pending.add(restore, 0, Bytes::new(), false).unwrap();
+
+        assert_eq!(pending.add(dry_run, 0, Bytes::new(), true), Err(upload_in_progress()));
+        assert!(pending.take(restore, 1).is_ok());
     }
 }

@@ -1,8 +1,8 @@
 //! Decides whether a restore replaces the global records, and lists how they differ from the snapshot.
 //!
-//! An operator who rolls the primary datacenter back wants the earlier tokens and policies. An operator
-//! who has rebuilt it only wants its keys back: the other datacenters have newer global records, and the
-//! snapshot would make revoked tokens valid again everywhere.
+//! The records stay if other datacenters have them: the snapshot would make revoked tokens valid again everywhere, and
+//! an operator usually only wants the keys back. A snapshot of Consul is usually meant to bring its tokens, so there
+//! the operator has to choose.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,10 @@ use api::{
     acl::ANONYMOUS_ACCESSOR,
     acl_record::{AclDefinition, TOKEN, builtin},
     catalog::Text,
-    rpc::snapshot::{ChangedRecord, GlobalChanges, GlobalOutcome},
+    rpc::{
+        RpcError,
+        snapshot::{ChangedRecord, GlobalChanges, GlobalOutcome, RestoreRequest},
+    },
 };
 use raft::RaftError;
 use state::{
@@ -18,32 +21,34 @@ use state::{
     record_table::{Record, RecordDefinition, RecordKey, RecordTable, changes::RecordChanges},
 };
 
-use super::Snapshots;
-use crate::replication::recovery::RemoteCopies;
+use super::{Snapshots, invalid};
+use crate::{context::retry::RetryReason, replication::recovery::RemoteCopies};
 
 impl Snapshots {
     /// Returns what restoring a snapshot in the primary datacenter does to the global records.
-    /// `is_forced`: the operator has asked for the records of the snapshot.
     pub(super) async fn global_changes(
         &self,
         snapshot: &ReplicatedState,
-        is_forced: bool,
-    ) -> Result<GlobalChanges, RaftError> {
+        wanted: &RestoreRequest,
+    ) -> Result<GlobalChanges, RetryReason> {
         let view = self.context.raft.view();
         // Snapshots of Consul have no time of creation.
         let created_ms = snapshot.clock().created_ms();
-        let is_of_other_cluster = created_ms != 0 && created_ms != view.load().clock().created_ms();
-        let mut changes =
-            GlobalChanges { outcome: GlobalOutcome::Undone, ..GlobalChanges::default() };
-        if is_of_other_cluster && !is_forced {
-            changes.incomplete = self.misses_datacenters();
-            if changes.incomplete {
-                changes.outcome = GlobalOutcome::Kept;
-            } else {
-                (changes.outcome, changes.incomplete) = self.recover().await?;
-            }
-        }
+        let is_of_consul = created_ms == 0;
+        let is_of_other_cluster = !is_of_consul && created_ms != view.load().clock().created_ms();
+        let (outcome, incomplete) = if wanted.global {
+            (GlobalOutcome::Undone, false)
+        } else if is_of_other_cluster {
+            self.recover().await?
+        } else if self.is_only_datacenter().await {
+            (GlobalOutcome::Undone, false)
+        } else if is_of_consul && !wanted.keeps_global {
+            return Err(missing_choice().into());
+        } else {
+            (GlobalOutcome::Kept, false)
+        };
 
+        let mut changes = GlobalChanges { outcome, incomplete, ..GlobalChanges::default() };
         let current = view.load();
         add_changes(&mut changes, snapshot.acl().global(), current.acl().global(), describe);
         add_changes(&mut changes, snapshot.config_entries(), current.config_entries(), |_| None);
@@ -62,6 +67,10 @@ impl Snapshots {
     /// Copies the global records of the other datacenters to this rebuilt primary. Returns the outcome of a restore, and
     /// whether records may still be missing.
     async fn recover(&self) -> Result<(GlobalOutcome, bool), RaftError> {
+        if self.misses_datacenters() {
+            return Ok((GlobalOutcome::Kept, true));
+        }
+
         let copies = RemoteCopies::fetch(&self.context).await;
         copies.merge(&self.context).await?;
         if !copies.silent().is_empty() {
@@ -79,12 +88,25 @@ impl Snapshots {
         Ok((outcome, false))
     }
 
+    async fn is_only_datacenter(&self) -> bool {
+        self.context.remote_datacenters().is_empty()
+            && !(self.joins_wan && self.context.has_unreached_wan_address().await)
+    }
+
     /// Returns whether another datacenter is lost, or this server has yet to join the federation.
     fn misses_datacenters(&self) -> bool {
         let Some(federation) = &self.context.federation else { return false };
         let remote = self.context.remote_datacenters();
         (self.joins_wan && remote.is_empty()) || remote.iter().any(|dc| federation.is_lost(dc))
     }
+}
+
+fn missing_choice() -> RpcError {
+    invalid(
+        "a snapshot of Consul, and other datacenters share the configuration entries, policies, roles and global tokens \
+         of this one. To replace these records everywhere, use causeway snapshot restore -global-records, and to keep \
+         them, -global-records=false (over HTTP: ?global-records=true or false)",
+    )
 }
 
 /// Returns the changes of ACL records that the snapshot has, and the other datacenters had missed when the primary was lost:

@@ -14,7 +14,9 @@
 //! A primary that was rebuilt, or restored from an old backup, gets the lost changes back from the
 //! secondary datacenters. Until it has accepted them, nothing is copied from it. A datacenter that knows of its rebuild
 //! does not wait for that, or for the primary: it asks all datacenters ([`recovery`]).
+//! A datacenter that joins with records of its own waits for an acceptance ([`joining`]).
 
+pub(crate) mod joining;
 pub(crate) mod recovery;
 pub mod status;
 
@@ -45,7 +47,7 @@ use follower::{PrimaryFollower, ReplicationContext};
 use status::ReplicationStatus;
 use table::ReplicatedTable;
 
-/// Delay before a configured entry is written again.
+/// Delay before a failed write is repeated.
 const WRITE_RETRY: Duration = Duration::from_millis(500);
 
 /// Maximum number of names in a log message or an event.
@@ -102,6 +104,10 @@ impl RecordReplicator {
             status: &self.status,
         };
         let replicate = async {
+            while let Err(error) = joining::note_primary(&self.context, primary).await {
+                debug!(%error, "could not record the origin of the global records, retrying");
+                sleep(WRITE_RETRY).await;
+            }
             if *home == primary.dc {
                 self.write_bootstrap_entries().await;
                 return std::future::pending().await;

@@ -27,6 +27,18 @@ pub struct PrimaryRecord {
     replicated: BTreeMap<ReplicatedRecords, bool>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     merged_tokens: Vec<Text>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    origin: Option<RecordOrigin>,
+}
+
+/// Where the global records of a datacenter come from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RecordOrigin {
+    /// This datacenter was the primary when the records were last written or copied.
+    Primary(Datacenter),
+    /// The records are from before the datacenter joined its present primary, and only apply at home.
+    Unaccepted,
 }
 
 /// What datacenters copy from the primary one.
@@ -76,6 +88,15 @@ impl PrimaryRecord {
         &self.merged_tokens
     }
 
+    /// Returns `None` if no leader with ACLs has recorded the origin.
+    pub fn origin(&self) -> Option<&RecordOrigin> {
+        self.origin.as_ref()
+    }
+
+    pub fn is_unaccepted(&self) -> bool {
+        self.origin == Some(RecordOrigin::Unaccepted)
+    }
+
     /// Returns whether this datacenter has ever begun to copy a table from another one.
     pub fn has_followed(&self, table: ReplicatedRecords) -> bool {
         self.replicated(table).is_some()
@@ -103,6 +124,10 @@ impl PrimaryRecord {
 
     pub(super) fn set_replicated(&mut self, table: ReplicatedRecords, is_complete: bool) {
         self.replicated.insert(table, is_complete);
+    }
+
+    pub(super) fn set_origin(&mut self, origin: RecordOrigin) {
+        self.origin = Some(origin);
     }
 
     pub(super) fn add_merged_tokens(&mut self, mut accessors: Vec<Text>) {

@@ -15,7 +15,10 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
            Lookups no longer wait for its agents. Needs operator:write.\n  \
            gossip-key      The gossip key of its rebuilt servers was never removed.\n                  \
            Needs keyring:write.\n  \
-           merged-tokens   The tokens from another cluster were checked. Needs acl:write.\n\n    \
+           merged-tokens   The tokens from a rebuilt primary were checked. Needs acl:write.\n  \
+           joined-records  The datacenter has joined with its own tokens, policies, roles and\n                  \
+           configuration entries. Makes them valid in all datacenters.\n                  \
+           Needs acl:write in the primary datacenter.\n\n    \
            $ % operator accept -datacenter=dc2 empty-state",
     ..CliCommand::for_datacenter(run)
 };

@@ -84,6 +84,7 @@ impl GlobalLogins<'_> {
     }
 
     async fn send(self, changes: &RecordChanges) -> Result<(), RetryReason> {
+        self.context.require_accepted()?;
         let from = self.context.home.clone();
         let changes = changes.encode().into();
         let operation =

@@ -11,7 +11,7 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use api::{
     acl::{ANONYMOUS_HINT, Access, AclSettings, Authorizer, Permission, Resource, Secret},
-    error_text::UNREPLICATED_TOKENS,
+    error_text::{UNKNOWN_TOKEN, UNREPLICATED_TOKENS},
     rpc::{
         Answer, AnswerOutcome, Operation, RecordRead, Requirement, RpcError, RpcRequest,
         rebuild::KnownCluster,
@@ -57,7 +57,9 @@ impl Context {
         }
 
         found.ok_or_else(|| {
-            if self.raft.ever_contacted() {
+            if self.is_unaccepted() {
+                RpcError::Denied(format!("{UNKNOWN_TOKEN}: {}", self.explain_unaccepted()))
+            } else if self.raft.ever_contacted() {
                 let replicated = self.require_replicated(ReplicatedRecords::Acl);
                 replicated.err().unwrap_or_else(RpcError::token_not_found)
             } else {
@@ -65,6 +67,31 @@ impl Context {
                 RpcError::NoLeader
             }
         })
+    }
+
+    /// Returns whether the tokens of this datacenter are only valid here ([`crate::replication::joining`]).
+    pub(crate) fn is_unaccepted(&self) -> bool {
+        self.raft.view().load().primary().is_unaccepted()
+    }
+
+    pub(crate) fn explain_unaccepted(&self) -> String {
+        let home = &self.home;
+        format!(
+            "{home} has joined with tokens or configuration entries of its own, and shares no ACLs with the federation \
+             until an operator of {} runs: causeway operator accept -datacenter={home} joined-records",
+            self.primary.current().dc
+        )
+    }
+
+    /// Fails for a change that this datacenter permits itself, although it affects all datacenters.
+    pub(crate) fn require_accepted(&self) -> Result<(), RpcError> {
+        if self.is_unaccepted() {
+            return Err(RpcError::Denied(format!(
+                "Permission denied: {}",
+                self.explain_unaccepted()
+            )));
+        }
+        Ok(())
     }
 
     /// Fails in a secondary datacenter that has never had these records of the primary.
@@ -103,6 +130,12 @@ impl Context {
         let authorizer = self.authorizer_in(&request.token, dc, request.known_cluster)?;
         if let Requirement::Permission(permission) = requirement {
             authorizer.require(&permission)?;
+        }
+        if let Operation::FederationPromote { .. }
+        | Operation::FederationRemove { .. }
+        | Operation::Drain(_) = &request.operation
+        {
+            self.require_accepted()?;
         }
         if let Operation::Read(RecordRead::KvList { prefix })
         | Operation::Read(RecordRead::KvKeys { prefix, .. }) = &request.operation

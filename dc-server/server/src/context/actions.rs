@@ -115,7 +115,7 @@ impl Context {
     /// Identifies the token of a request. Call it before the action, because a restore may delete the token.
     pub(crate) fn actor(&self, request: &RpcRequest) -> Actor {
         let authorizer =
-            self.authorize(request, &self.home).ok().filter(|_| self.acl.settings().enabled);
+            self.authorizer(&request.token).ok().filter(|_| self.acl.settings().enabled);
         Actor(authorizer.map(|authorizer| {
             let accessor = &authorizer.token().accessor;
             let record = self.raft.view().load().acl().get(AclKind::Token, accessor);

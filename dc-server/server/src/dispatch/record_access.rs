@@ -92,6 +92,7 @@ pub(super) fn check_write(
         | WriteOp::SetCallerLimits { .. }
         | WriteOp::SetMeshCa { .. }
         | WriteOp::SetReplicated { .. }
+        | WriteOp::SetRecordOrigin { .. }
         | WriteOp::AdvanceRebuild { .. }
         | WriteOp::ReportMergedTokens { .. }
         | WriteOp::AcceptMergedTokens {}

@@ -41,6 +41,7 @@ impl Dispatcher {
 
         self.check_routing(&op, authorizer).await?;
 
+        replication::joining::check_recovered(&self.context.raft.view().load(), &op)?;
         let epoch = self.context.write_epoch(&request.operation)?;
         let applied = self.context.write(request, &op, epoch).await?;
         replication::log_recovery(&request.operation, &op);

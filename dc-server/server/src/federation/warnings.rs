@@ -10,6 +10,7 @@ use answers::{
 };
 use api::{
     acl::{Access, Authorizer, Permission, Resource},
+    acl_record::TOKEN,
     catalog::Text,
 };
 use certs::expiry::ChainCertificate;
@@ -17,6 +18,7 @@ use state::{
     ReplicatedState,
     primary::MERGED_TOKENS_MAX,
     rebuild::{AgentProgress, GlobalRecords, GossipKeyState, Rebuild},
+    record_table::RecordKey,
 };
 use time::OffsetDateTime;
 use topology::{MemberProfile, NodeName};
@@ -97,7 +99,11 @@ impl WarningSources {
                             key in the setting encrypt of the new servers";
                 warn(WarningKind::GossipKeyReverted, text.to_owned());
             }
-            if let Some(text) = describe_merged_tokens(state.primary().merged_tokens(), token) {
+            // Tokens that were only announced are refused.
+            let mut merged = state.primary().merged_tokens().to_vec();
+            let acl = state.acl().global();
+            merged.retain(|id| acl.latest_change(&RecordKey::new(&TOKEN.into(), id)).is_some());
+            if let Some(text) = describe_merged_tokens(&merged, token) {
                 warn(WarningKind::TokensMerged, text);
             }
         }

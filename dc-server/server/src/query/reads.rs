@@ -13,8 +13,8 @@ use api::{
 };
 use bytes::Bytes;
 use state::{
-    ReplicatedState, catalog::CatalogPart, record_table::RecordKey, view::CurrentState,
-    watch::WatchTopic,
+    ReplicatedState, catalog::CatalogPart, config_entries::ConfigEntryTable,
+    record_table::RecordKey, view::CurrentState, watch::WatchTopic,
 };
 use topology::Datacenter;
 
@@ -244,6 +244,16 @@ pub(super) fn body(
         }
         RecordRead::KvList { prefix } => keys::list(kv, prefix, visibility),
         RecordRead::KvKeys { prefix, separator } => keys::keys(kv, prefix, separator, visibility),
+        // A rebuilt datacenter copies the records of any other one.
+        RecordRead::ConfigRead { replicate: true, .. } if state.primary().is_unaccepted() => {
+            Some(ConfigEntryTable::default().encode())
+        }
+        // An empty table would let anyone bootstrap a primary without tokens.
+        RecordRead::AclReplicate { .. }
+            if state.primary().is_unaccepted() && !state.acl().global().is_empty() =>
+        {
+            return Err(RpcError::Failed("the federation has not accepted these ACLs".to_owned()));
+        }
         RecordRead::ConfigRead { replicate: true, .. } => Some(state.config_entries().encode()),
         RecordRead::ConfigRead { kind, name, replicate: false } => {
             let kind = kind.as_deref();

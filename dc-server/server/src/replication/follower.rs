@@ -14,12 +14,13 @@ use serde_json::Value;
 use state::{LogCommand, WriteOp, record_table::changes::RecordChanges};
 use tokio::{
     task::spawn_blocking,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use topology::Primary;
 use tracing::{debug, info, warn};
 
 use super::{
+    joining,
     plan::{ChangeBatches, InvalidResponse, SyncPlan, TableOrigin},
     status::ReplicationStatus,
     table::{Comparison, ReplicatedTable},
@@ -70,6 +71,8 @@ pub(super) enum ReplicationError {
         #[source]
         error: RpcError,
     },
+    #[error("{0}")]
+    NotAccepted(String),
 }
 
 /// What the replication of every table depends on.
@@ -124,11 +127,20 @@ impl<'a> PrimaryFollower<'a> {
     /// Runs until it is dropped.
     pub(super) async fn run(mut self) {
         loop {
-            let pause = match self.sync().await {
-                Ok(len) => transfer_interval(len),
-                Err(failure) => self.record_failure(&failure),
-            };
-            sleep(pause).await;
+            match self.sync().await {
+                Ok(len) => sleep(transfer_interval(len)).await,
+                Err(failure @ ReplicationError::NotAccepted(_)) => {
+                    let pause = self.record_failure(&failure);
+                    let _compared_again = timeout(pause, self.wait_for_admission()).await;
+                }
+                Err(failure) => sleep(self.record_failure(&failure)).await,
+            }
+        }
+    }
+
+    async fn wait_for_admission(&self) {
+        while !joining::is_member(self.context.server, self.context.primary) {
+            sleep(REQUEST_INTERVAL_MIN).await;
         }
     }
 
@@ -148,10 +160,27 @@ impl<'a> PrimaryFollower<'a> {
             self.wait_for_take_over().await?;
         }
         let Response { comparison, index, len } = self.fetch().await?;
-        let Comparison { plan: SyncPlan { pull, push }, acl_indexes, merged_tokens } = comparison;
-        super::merged_tokens::record(self.context.server, merged_tokens).await?;
+        let Comparison { plan: SyncPlan { pull, push }, acl_indexes, merged_tokens, is_foreign } =
+            comparison;
+        let ReplicationContext { server, primary, status, .. } = self.context;
+        match is_foreign {
+            Some(is_foreign) if !joining::admit(server, primary, is_foreign).await? => {
+                return Err(ReplicationError::NotAccepted(server.explain_unaccepted()));
+            }
+            // The follower of the ACL records decides for both tables.
+            None if push.changes() > 0
+                && status.includes_acl()
+                && !joining::is_member(server, primary) =>
+            {
+                self.wait_for_admission().await;
+                return Ok(len);
+            }
+            Some(_) | None => {}
+        }
+
+        super::merged_tokens::record(server, merged_tokens).await?;
         self.restore_primary(&push).await?;
-        let is_first = !self.context.server.raft.view().load().has_replicated(self.table.into());
+        let is_first = !server.raft.view().load().has_replicated(self.table.into());
         if is_first && pull.iter().count() > 1 {
             self.set_replicated(false).await?;
         }
@@ -164,7 +193,7 @@ impl<'a> PrimaryFollower<'a> {
             self.is_recorded = true;
         }
         let table = self.table.name();
-        let primary = &self.context.primary.dc;
+        let primary = &primary.dc;
         if pull.changes() > 0 {
             info!(%primary, changes = pull.changes(), "{table} replicated");
         }
@@ -175,9 +204,9 @@ impl<'a> PrimaryFollower<'a> {
             info!(%primary, "replication of {table} works again");
         }
         if let Some(indexes) = acl_indexes {
-            self.context.status.succeed(indexes, self.context.server.unix_time_ms());
+            status.succeed(indexes, server.unix_time_ms());
         }
-        self.context.status.set_lasting_failure(table, None);
+        status.set_lasting_failure(table, None);
         self.metrics.failing.set(0.0);
         self.metrics.lag.set(0.0);
         Ok(len)
@@ -304,7 +333,8 @@ impl<'a> PrimaryFollower<'a> {
         self.metrics.failing.set(1.0);
         self.metrics.lag.set(self.last_success.elapsed().as_secs_f64());
         self.failures = self.failures.saturating_add(1);
-        if self.failures >= LASTING_FAILURES {
+        if self.failures >= LASTING_FAILURES || matches!(failure, ReplicationError::NotAccepted(_))
+        {
             self.context.status.set_lasting_failure(table, Some(failure.to_string()));
         }
         self.index = 0;

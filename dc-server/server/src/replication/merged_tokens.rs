@@ -2,7 +2,7 @@
 //!
 //! | this datacenter | the foreign tokens are |
 //! | --- | --- |
-//! | has always been its own primary | its own: it has run alone and now joins, or was bootstrapped before it knew of its rebuild |
+//! | has always been its own primary | its own: it was bootstrapped before it knew of its rebuild |
 //! | has copied its tokens from a primary | those of the other side: that is a new primary, which was bootstrapped again |
 //!
 //! They are merged like all records, so that no application loses its token. The status names them until an operator has
@@ -65,7 +65,7 @@ pub(super) async fn record(context: &Context, accessors: Vec<Text>) -> Result<()
 }
 
 /// Returns the tokens of `table` of which `other` knows neither the accessor ID nor the secret, with their times of creation.
-fn unknown_tokens<A: RecordDefinition, B: RecordDefinition>(
+pub(super) fn unknown_tokens<A: RecordDefinition, B: RecordDefinition>(
     table: &RecordTable<A>,
     other: &RecordTable<B>,
 ) -> Vec<(Text, ChangeTime)> {
@@ -115,12 +115,12 @@ mod tests {
     }
 
     #[test]
-    fn the_tokens_of_a_joining_datacenter_are_foreign_unless_the_primary_has_their_secret() {
-        let [mut joining, mut primary] = [(); 2].map(|()| ReplicatedState::default());
-        create(&mut primary, "configured-1", "shared", None);
-        create(&mut joining, "configured-2", "shared", None);
-        create(&mut joining, "own", "own", Some(1_000));
-        assert_eq!(found(&joining, &primary), ["own"]);
+    fn the_tokens_of_a_new_primary_are_foreign_unless_the_others_have_their_secret() {
+        let [mut rebuilt, mut secondary] = [(); 2].map(|()| ReplicatedState::default());
+        create(&mut secondary, "configured-1", "shared", None);
+        create(&mut rebuilt, "configured-2", "shared", None);
+        create(&mut rebuilt, "own", "own", Some(1_000));
+        assert_eq!(found(&rebuilt, &secondary), ["own"]);
     }
 
     #[test]

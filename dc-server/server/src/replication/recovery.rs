@@ -76,6 +76,10 @@ impl RemoteCopies {
     /// Applies the changes that this datacenter lacks, as its leader. Returns whether another datacenter had any records.
     pub(crate) async fn merge(&self, context: &Context) -> Result<bool, RaftError> {
         let Context { raft, primary, home, .. } = context;
+        if context.is_unaccepted() {
+            return Ok(false);
+        }
+
         let sources = Vec::from_iter(self.copies.iter().filter(|copy| copy.has_written_records()));
         for source in &sources {
             // The comparison must include everything that earlier leaders wrote.

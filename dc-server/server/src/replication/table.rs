@@ -17,7 +17,7 @@ use state::{
 use topology::Datacenter;
 
 use super::{
-    merged_tokens,
+    joining, merged_tokens,
     plan::{self, InvalidResponse, PrimaryTable, SyncPlan, TableOrigin, plan},
 };
 use crate::metrics::{AclReplicationMetrics, ConfigReplicationMetrics, ReplicationMetrics};
@@ -40,6 +40,8 @@ pub(super) struct Comparison {
     pub(super) acl_indexes: Option<[u64; 3]>,
     /// The result of [`merged_tokens::find`].
     pub(super) merged_tokens: Vec<Text>,
+    /// The result of [`joining::is_foreign`]; `None` for other tables than that of access control.
+    pub(super) is_foreign: Option<bool>,
 }
 
 impl From<ReplicatedTable> for ReplicatedRecords {
@@ -143,14 +145,25 @@ impl ReplicatedTable {
             ReplicatedTable::ConfigEntries => {
                 let local = state.config_entries();
                 let plan = plan(local, origin, &plan::parse_config_entries(local, body, index)?);
-                Ok(Comparison { plan, acl_indexes: None, merged_tokens: Vec::new() })
+                Ok(Comparison {
+                    plan,
+                    acl_indexes: None,
+                    merged_tokens: Vec::new(),
+                    is_foreign: None,
+                })
             }
             ReplicatedTable::Acl => {
                 let primary = plan::parse_with(state.acl().global(), body)?;
                 let plan = plan(state.acl().global(), origin, &primary);
                 let indexes = acl_record::GLOBAL_KINDS.map(|kind| primary.index_of_kind(kind));
-                let merged_tokens = merged_tokens::find(state, &primary);
-                Ok(Comparison { plan, acl_indexes: Some(indexes), merged_tokens })
+                let is_foreign = Some(joining::is_foreign(state, &primary));
+                // Before the first copy, an operator has accepted the tokens that are foreign.
+                let merged_tokens = if state.primary().has_followed(ReplicatedRecords::Acl) {
+                    merged_tokens::find(state, &primary)
+                } else {
+                    Vec::new()
+                };
+                Ok(Comparison { plan, acl_indexes: Some(indexes), merged_tokens, is_foreign })
             }
         }
     }

@@ -42,7 +42,7 @@ use crate::{
     catalog::FoldedKey,
     failovers::ServiceFailover,
     kv::KvKey,
-    primary::ReplicatedRecords,
+    primary::{RecordOrigin, ReplicatedRecords},
     rebuild::RebuildStep,
     record_table::{
         RecordKey,
@@ -311,6 +311,14 @@ commands! {
 
         /// Forgets these tokens. Returns whether there were any.
         50 | OPTIONAL => AcceptMergedTokens {} => Done(state.primary.accept_merged_tokens()),
+
+        /// Records where the global records come from. Repeated like `Promote`.
+        51 | OPTIONAL => SetRecordOrigin {
+            origin: RecordOrigin,
+        } => {
+            state.primary.set_origin(origin);
+            Nothing
+        },
 
         /// Protects the locks that were granted by servers that are lost for good. All servers of a
         /// recovery must know it; earlier versions stop at it.

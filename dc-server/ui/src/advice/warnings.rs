@@ -135,7 +135,7 @@ fn explain(
             format!(
                 "Tokens from another cluster are valid in the federation, as reported by {names}"
             ),
-            "All datacenters. A datacenter has joined with tokens of its own, or a rebuilt primary was bootstrapped again.",
+            "All datacenters. A rebuilt primary was bootstrapped again, or a datacenter of an earlier version has joined with its own tokens.",
             html! {
                 b { "Check " code { "causeway acl token list" } ", and delete the tokens that must not be valid everywhere." }
                 " Then run " (accept(AcceptableWarning::MergedTokens, reports)) "."

@@ -47,8 +47,10 @@ primitives::named_enum! {
         EmptyState = "empty-state",
         /// Rebuilt servers have made the agents use a gossip key that may have been removed.
         GossipKey = "gossip-key",
-        /// Tokens that were created in another cluster have become valid in the federation.
+        /// Tokens that were created in a rebuilt primary have become valid in the federation.
         MergedTokens = "merged-tokens",
+        /// The datacenter has joined with global records of its own, which only apply there.
+        JoinedRecords = "joined-records",
     }
 }
 
@@ -80,6 +82,8 @@ impl AcceptableWarning {
             Self::EmptyState => Resource::Operator,
             Self::GossipKey => Resource::Keyring,
             Self::MergedTokens => Resource::Acl,
+            // The datacenter does not know the tokens of the federation yet, so its leader asks the primary.
+            Self::JoinedRecords => return Requirement::Public,
         };
         whole(resource, Access::Write)
     }

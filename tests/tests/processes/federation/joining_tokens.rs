@@ -1,67 +1,109 @@
-//! A datacenter that has run on its own joins with its tokens.
+//! A datacenter that has run on its own joins with its tokens and intentions.
 
-use serde_json::{Value, json};
+use hyper::StatusCode;
+use serde_json::json;
 use tests::harness::{
+    agent::AgentProcess,
     cluster::{Cluster, DatacenterSpec},
     timeouts, until,
 };
 
 use crate::acl::MANAGEMENT;
 
-const WARNING: &str = "Tokens from another cluster are valid in the federation";
+/// The management token of dc2.
+const OWN: &str = "7c1e4f52-90ab-4d3e-8f21-0b6a5d9c3e02";
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_status_names_the_tokens_of_a_joining_datacenter_until_they_are_accepted() {
+const ACCEPT: &str = "causeway operator accept -datacenter=dc2 joined-records";
+
+const INTENTIONS: &str = "/v1/config/service-intentions/db";
+
+const MIRRORED: &str = "/v1/catalog/nodes?dc=dc1&stale";
+
+/// Repeats a command until it succeeds or fails as wanted, and prints the text.
+async fn run_until(agent: &AgentProcess, token: &str, command: &str, code: i32, text: &str) {
+    let mut args = Vec::from_iter(command.split(' '));
+    let flag = format!("-token={token}");
+    args.insert(args.len().min(2), &flag);
+    until(timeouts::RECOVERY, command, async || {
+        let (found, out, err) = agent.run(&args);
+        let output = out + &err;
+        if found == Some(code) && output.contains(text) { Ok(()) } else { Err(output) }
+    })
+    .await;
+}
+
+async fn get_until(agent: &AgentProcess, path: &str, status: StatusCode, text: &str) {
+    until(timeouts::RECOVERY, path, async || match agent.client().get(path).await {
+        Ok(response) if response.status == status && response.text().contains(text) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+}
+
+/// Starts each datacenter as its own primary, writes intentions in dc2, and lets it join dc1.
+async fn join() -> Cluster {
     let mut cluster =
         Cluster::plan(&["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 }));
-    let tokens = json!({ "initial_management": MANAGEMENT, "default": MANAGEMENT });
-    for agent in &mut cluster.agents {
+    for (agent, (dc, secret)) in cluster.agents.iter_mut().zip([("dc1", MANAGEMENT), ("dc2", OWN)])
+    {
+        let tokens = json!({ "initial_management": secret, "default": secret });
         let acl = json!({ "enabled": true, "default_policy": "deny", "tokens": tokens });
-        agent.configure(json!({ "acl": acl }));
+        agent.configure(json!({ "primary_datacenter": dc, "acl": acl }));
     }
+    cluster.run(1).await;
+    run_until(&cluster.agents[1], OWN, "intention create -replace web db", 0, "").await;
+    cluster.agents[1].kill();
 
-    // Until the primary has created the configured token, the token of dc2 with the same secret is foreign, too.
-    let primary = &mut cluster.agents[0];
-    primary.configure(json!({ "primary_datacenter": "dc1" }));
-    primary.start().await;
-    until(timeouts::CHANGE, "dc1 has the configured token", async || {
-        let response = primary.client().get("/v1/acl/token/self").await;
-        response.and_then(|it| it.ok()).map_err(|error| format!("{error:#}"))
-    })
-    .await;
-    primary.kill();
+    cluster.agents[1].configure(json!({ "primary_datacenter": "dc1" }));
+    cluster.run(0).await;
+    run_until(&cluster.agents[0], MANAGEMENT, "kv put password secret", 0, "").await;
+    cluster.run(1).await;
+    cluster
+}
 
-    let alone = &mut cluster.agents[1];
-    alone.configure(json!({ "primary_datacenter": "dc2" }));
-    alone.start().await;
-    let created = until(timeouts::CHANGE, "dc2 creates a token", async || {
-        let response = alone.client().put("/v1/acl/token", "{}").await;
-        response.and_then(|it| it.ok().map(|()| it.text())).map_err(|error| format!("{error:#}"))
-    })
-    .await;
-    let created: Value = serde_json::from_str(&created).unwrap();
-    alone.kill();
+async fn assert_only_valid_at_home(cluster: &Cluster) {
+    let [dc1, dc2] = &cluster.agents[..] else { unreachable!() };
+    // Only a comparison with the primary gives this error.
+    get_until(dc2, "/v1/acl/replication", StatusCode::OK, ACCEPT).await;
+    get_until(dc2, INTENTIONS, StatusCode::OK, "web").await;
+    get_until(dc1, MIRRORED, StatusCode::OK, "dc1").await;
+    get_until(dc2, MIRRORED, StatusCode::OK, "").await;
+    assert_eq!(dc2.client().json(MIRRORED).await.unwrap(), json!([]));
 
-    for agent in &mut cluster.agents {
-        agent.configure(json!({ "primary_datacenter": "dc1" }));
+    run_until(dc1, OWN, "kv get password", 1, "ACL not found").await;
+    run_until(dc2, OWN, "kv get -datacenter=dc1 password", 1, "ACL not found").await;
+    run_until(dc2, OWN, "federation promote -force dc2", 1, ACCEPT).await;
+    run_until(dc2, OWN, "operator accept joined-records", 1, "acl:write in dc1").await;
+    run_until(dc1, MANAGEMENT, "kv get -datacenter=dc2 password", 1, ACCEPT).await;
+    for agent in [dc1, dc2] {
+        until(timeouts::RECOVERY, "the status names the command", async || {
+            let status = agent.run(&["status"]).1;
+            if status.contains(ACCEPT) { Ok(()) } else { Err(status) }
+        })
+        .await;
     }
-    cluster.launch().await;
-    let status = || cluster.agents[0].run(&["status"]).1;
-    let named = format!("Accessor IDs: {}.", created["AccessorID"].as_str().unwrap());
-    until(timeouts::CHANGE, "the status names the token", async || {
-        let text = status();
-        if text.contains(WARNING) && text.contains(&named) { Ok(()) } else { Err(text) }
-    })
-    .await;
+    assert_eq!(dc1.client().get(INTENTIONS).await.unwrap().status, StatusCode::NOT_FOUND);
+}
 
-    // Until the tables are merged, dc2 would report the token again.
-    let copied = format!("/v1/acl/token/{}", created["AccessorID"].as_str().unwrap());
-    until(timeouts::CHANGE, "dc1 has the token", async || {
-        let response = cluster.agents[0].client().get(&copied).await;
-        response.and_then(|it| it.ok()).map_err(|error| format!("{error:#}"))
-    })
-    .await;
-    let accepted = cluster.agents[0].run(&["operator", "accept", "merged-tokens"]);
-    assert_eq!(accepted.1.trim(), "Accepted merged-tokens", "{}", accepted.2);
-    assert!(!status().contains(WARNING));
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_records_of_a_joining_datacenter_only_apply_at_home_until_they_are_accepted() {
+    let mut cluster = join().await;
+    assert_only_valid_at_home(&cluster).await;
+
+    // The acceptance is still missing after a restart, and for a primary that has lost all records.
+    cluster.agents[0].kill();
+    std::fs::remove_dir_all(cluster.agents[0].data_dir()).unwrap();
+    cluster.agents[1].kill();
+    cluster.run(0).await;
+    cluster.run(1).await;
+    run_until(&cluster.agents[0], MANAGEMENT, "kv put password secret", 0, "").await;
+    assert_only_valid_at_home(&cluster).await;
+
+    let [dc1, dc2] = &cluster.agents[..] else { unreachable!() };
+    run_until(dc1, MANAGEMENT, "operator accept -datacenter=dc2 joined-records", 0, "Accepted")
+        .await;
+    run_until(dc1, OWN, "kv get password", 0, "secret").await;
+    run_until(dc2, MANAGEMENT, "kv put colour blue", 0, "").await;
+    get_until(dc1, INTENTIONS, StatusCode::OK, "web").await;
+    get_until(dc2, MIRRORED, StatusCode::OK, "dc1").await;
 }

@@ -11,6 +11,7 @@ use wan_federation::health::timeline::TimelineEventKind;
 use crate::{
     cluster::requests::ClusterRequests,
     context::{json, retry::RetryReason},
+    replication::joining,
 };
 
 impl ClusterRequests {
@@ -36,17 +37,21 @@ impl ClusterRequests {
         request: &RpcRequest,
         warning: AcceptableWarning,
     ) -> Result<Answer, RetryReason> {
-        let advance = |step| WriteOp::AdvanceRebuild { step };
-        let op = match warning {
-            AcceptableWarning::EmptyState => advance(RebuildStep::AcceptEmptyState),
-            AcceptableWarning::GossipKey => advance(RebuildStep::AcceptGossipKey),
-            AcceptableWarning::MergedTokens => WriteOp::AcceptMergedTokens {},
-        };
         let context = &self.context;
-        let actor = context.actor(request);
-        let has_ended = context.write(request, &op, None).await? == ApplyResult::Done(true);
+        let write = async |op: WriteOp| {
+            let applied = context.write(request, &op, None).await;
+            applied.map(|applied| applied == ApplyResult::Done(true))
+        };
+        let advance = |step| write(WriteOp::AdvanceRebuild { step });
+        let has_ended = match warning {
+            AcceptableWarning::EmptyState => advance(RebuildStep::AcceptEmptyState).await?,
+            AcceptableWarning::GossipKey => advance(RebuildStep::AcceptGossipKey).await?,
+            AcceptableWarning::MergedTokens => write(WriteOp::AcceptMergedTokens {}).await?,
+            AcceptableWarning::JoinedRecords => joining::accept(context, request).await?,
+        };
 
         if has_ended {
+            let actor = context.actor(request);
             let subject = (&context.home, TimelineEventKind::Restore);
             context
                 .record_action(&actor, subject, format!("{} accepted", warning.as_str()), "")

@@ -4,7 +4,7 @@
 //! created and deleted all the time. The results for deleted tokens leave the cache.
 //! A token may permit different things in each datacenter: policies can be limited to some of them,
 //! and a local token is anonymous in all others. This also applies to the mirrors of other
-//! datacenters.
+//! datacenters. The records of a datacenter that the federation has not accepted permit nothing in others.
 
 use std::sync::{
     Arc,
@@ -86,6 +86,10 @@ impl AclEngine {
             return Some(self.unrestricted.clone());
         }
         let state = self.view.load();
+        // The acceptance changes no index, so these results are not cached.
+        if self.is_unaccepted_in(&state, dc) {
+            return Some(Arc::new(self.permissions_in(&state, secret, dc)?.into()));
+        }
         let known = self.resolved.get(secret, |results| {
             results.iter().find(|(other, _)| other == dc).map(|(_, token)| token.clone())
         });
@@ -102,6 +106,10 @@ impl AclEngine {
         });
         self.cache(&state, secret, dc, resolved);
         Some(authorizer)
+    }
+
+    fn is_unaccepted_in(&self, state: &CurrentState, dc: &Datacenter) -> bool {
+        *dc != self.home && state.primary().is_unaccepted()
     }
 
     fn cache(
@@ -153,7 +161,7 @@ impl AclEngine {
             found.as_ref()?;
         }
         let default = self.settings.default_policy;
-        Some(match found {
+        Some(match found.filter(|_| !self.is_unaccepted_in(state, dc)) {
             Some(found) => TokenPermissions { token: found.info, rules: found.rules, default },
             // There is no record before anyone has given permissions to the anonymous token.
             None => TokenPermissions { token: TokenInfo::anonymous(), rules: Vec::new(), default },

@@ -177,10 +177,7 @@ mod tests {
         acl_record::{AclDefinition, POLICY, Token},
         config_entry::ConfigEntryDefinition,
     };
-    use state::{
-        ChangeSet,
-        record_table::{RecordDefinition, changes::RecordChanges},
-    };
+    use state::{ChangeSet, record_table::changes::RecordChanges};
 
     use super::{super::plan::parse, *};
 

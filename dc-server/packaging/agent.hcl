@@ -13,9 +13,6 @@ data_dir   = "/var/lib/causeway"
 # Servers of the datacenter.
 # retry_join = ["10.1.0.1", "10.1.0.2", "10.1.0.3"]
 
-# Key for gossip, the same on all agents of the datacenter. `causeway keygen` creates one.
-# encrypt = "..."
-
 # Certificates are required on agents that other machines can reach. `causeway tls ca create` and `causeway tls cert
 # create` create them.
 # tls {

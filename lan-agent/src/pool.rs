@@ -194,6 +194,7 @@ struct PoolState {
     events: EventLog,
     monitors_servers: Arc<AtomicBool>,
     is_queued: Arc<AtomicBool>,
+    is_encrypted: Arc<AtomicBool>,
     /// The size of the pool, also while most members are not known yet.
     size: Arc<AtomicUsize>,
 }
@@ -355,6 +356,11 @@ impl LanPool {
     /// Tells whether the servers have asked this node to wait for its admission.
     fn is_queued(&self) -> bool {
         self.state.is_queued.load(Relaxed)
+    }
+
+    /// Tells whether this node has a gossip key.
+    pub fn is_encrypted(&self) -> bool {
+        self.state.is_encrypted.load(Relaxed)
     }
 
     /// Tells whether a client agent can leave the monitoring of its servers to gossip.

@@ -89,8 +89,11 @@ pub struct SimulatedCluster {
     pub bootstrap_expect: usize,
     /// The failover policy of all datacenters; `None` if there is only one.
     pub failover: Option<FailoverPolicy>,
-    /// The setting `encrypt` of all nodes; `None` if gossip is not encrypted.
+    /// The setting `encrypt` of all nodes.
     pub gossip_key: Option<Text>,
+    /// Whether servers generate a gossip key if they have none. Simulated nodes save no keys, so each of
+    /// their starts is then like the first one.
+    pub generates_gossip_key: bool,
     /// Limits the error of the wall clocks of nodes that start from now on, in seconds.
     pub clock_error_max: i64,
     /// For servers that start from now on.
@@ -162,6 +165,7 @@ impl SimulatedCluster {
             bootstrap_expect: servers,
             failover: None,
             gossip_key: None,
+            generates_gossip_key: false,
             clock_error_max: i64::MAX,
             settings: ServerSettings::default(),
             acl: AclSettings::default(),
@@ -393,6 +397,7 @@ impl SimulatedCluster {
             bootstrap_expect: self.expected_servers(number),
             failover: self.failover.clone(),
             gossip_key: self.gossip_key.clone(),
+            generates_gossip_key: self.generates_gossip_key,
             settings: self.settings,
             acl: self.acl.clone(),
             recovery: node.recovery.clone(),

@@ -3,8 +3,10 @@
 
 Upgrades two datacenters with ACLs, and changes their data. The primary first goes back with its data, unless the
 previous version refuses it. Then both datacenters go back with their snapshots. Checks what the page says is lost.
+No agent has `encrypt`, so the upgraded servers generate a gossip key, and neither way back may split the pool.
 """
 
+import base64
 import json
 import os
 import re
@@ -22,13 +24,16 @@ from harness.systems import Node, System
 PAGE = (ROOT / "docs/operate/upgrades.md").read_text(encoding="utf-8")
 DATACENTERS = ("dc1", "dc2")
 TOKEN = str(uuid.uuid4())
+SHARED_SECRET = base64.b64encode(os.urandom(32)).decode()
 TIMEOUT_SECONDS = 120
 
 
 class WithAcls(System):
     def config(self, node: Node, peers: list[Node], remotes: list[Node]) -> dict[str, object]:
         acl = {"enabled": True, "default_policy": "deny", "tokens": {"agent": TOKEN}}
-        return super().config(node, peers, remotes) | {"primary_datacenter": "dc1", "acl": acl}
+        # With the development CA, servers generate no gossip key.
+        tls = {"shared_secret": SHARED_SECRET}
+        return super().config(node, peers, remotes) | {"primary_datacenter": "dc1", "acl": acl, "tls": tls}
 
 
 class Datacenter:
@@ -76,6 +81,15 @@ class Datacenter:
         leader = self.cluster.leader(self.name)
         for node in [*sorted(self.servers, key=lambda server: server is leader), self.client]:
             self.restart(node)
+        self.await_members()
+
+    def await_members(self) -> None:
+        for node in [*self.servers, self.client]:
+            self.await_text("causeway members", r"(?s)( alive .*){4}", node)
+
+    def await_gossip_key(self) -> None:
+        for node in [*self.servers, self.client]:
+            self.await_text("causeway members -detailed", r"(?s)( alive [^\n]*gossip_keys=[1-9].*){4}", node)
 
     def write(self, label: str) -> None:
         name = f"{label}-{self.name}"
@@ -101,6 +115,7 @@ class Datacenter:
                 raise
             print(f"{self.name}: the previous version refuses the data", flush=True)
         else:
+            self.await_gossip_key()
             self.check("new")
             print(f"{self.name} went back with all its data", flush=True)
 
@@ -116,6 +131,7 @@ class Datacenter:
         self.await_text("causeway federation status", rf"{self.name} +healthy")
         self.run_from_page("snapshot restore")
         self.restart(self.client)
+        self.await_members()
         self.check("old")
 
         self.run_from_page("kv import")
@@ -136,11 +152,13 @@ def go_back(cluster: Cluster, work: Path, previous: Path, new: Path) -> None:
 
     for dc in datacenters:
         dc.install(new)
+        dc.await_gossip_key()
     for dc in datacenters:
         dc.write("new")
 
     primary.go_back_with_data(previous)
     primary.install(new)
+    primary.await_gossip_key()
     for dc in datacenters:
         dc.go_back_with_snapshot(previous)
 

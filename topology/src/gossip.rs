@@ -99,6 +99,9 @@ pub enum GossipInput {
     Start,
     /// A packet was received.
     Packet { from: SocketAddr, data: Bytes },
+    /// A packet was received that anybody may have sent. It can only ask for the servers, or name
+    /// them.
+    UntrustedPacket { from: SocketAddr, data: Bytes },
     /// A scheduled timer has fired.
     Timer(GossipTimer),
     /// Join the pool through these addresses. Each is contacted every second until it responds.
@@ -330,6 +333,9 @@ impl GossipEngine {
             (EnginePhase::Left, _) => {}
             (_, GossipInput::Start) => self.start(out),
             (_, GossipInput::Packet { from, data }) => self.handle_packet(from, &data, out),
+            (_, GossipInput::UntrustedPacket { from, data }) => {
+                self.handle_untrusted_packet(from, &data, out)
+            }
             (_, GossipInput::Timer(GossipTimer(cause))) => self.handle_timer(cause, out),
             (_, GossipInput::Join(addrs)) => self.join(addrs, out),
             (_, GossipInput::ServersOfOtherSegment(servers)) => {
@@ -359,6 +365,10 @@ impl GossipEngine {
     /// but not pruned ones.
     pub fn members(&self) -> impl Iterator<Item = &PoolMember> {
         self.member_list.members()
+    }
+
+    pub fn member_at(&self, addr: SocketAddr) -> Option<&PoolMember> {
+        self.member_list.at(addr).map(|entry| &entry.member)
     }
 
     /// Returns the number of live members, including this node.

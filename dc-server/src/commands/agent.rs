@@ -50,7 +50,7 @@ use crate::{
     },
     data_dir::{self, consul_client, permissions},
     node::{
-        self, Environment, LocalNode, auto_config,
+        self, Environment, LocalNode, auto_config, gossip_keys,
         join::JoinAddresses,
         reload::Reloader,
         telemetry::{self, environment::OtelEnvironment},
@@ -405,6 +405,6 @@ fn banner(config: &config::AgentConfig, node: &LocalNode) -> String {
         config.bootstrap_expect,
         listeners.join(" "),
         addresses.lan.advertise.ip(),
-        config.encrypt.is_some(),
+        gossip_keys::primary(config).is_some(),
     )
 }

@@ -6,6 +6,7 @@
 
 use anyhow::Context;
 use api::wrapped_base64;
+use lan_agent::pool::encryption::is_generated;
 use tracing::info;
 
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
     node::gossip_keys,
 };
 
-/// Uses the saved key if none is configured.
+/// Uses the saved key as the setting if none is configured, unless the servers have generated it.
 pub(super) fn restore(config: &mut AgentConfig) -> anyhow::Result<()> {
     let Some(files) = gossip_keys::files(config).filter(|_| config.encrypt.is_none()) else {
         return Ok(());
@@ -23,7 +24,7 @@ pub(super) fn restore(config: &mut AgentConfig) -> anyhow::Result<()> {
         let file = file.display();
         format!("cannot read the gossip key in {file}: set encrypt, or remove the file")
     })?;
-    if let Some(key) = keys.first() {
+    if let Some(key) = keys.first().filter(|_| !is_generated(&keys)) {
         info!(file = %files.keyring_path().display(), "using the saved gossip key");
         config.encrypt = Some(GossipKey(wrapped_base64::decode(&**key)?));
     }
@@ -37,6 +38,7 @@ mod tests {
     use api::{catalog::Text, rpc::keyring::IndexedKeys};
     use cli::config_text::SourceText;
     use lan_agent::pool::gossip_keys::files::SavedKeys;
+    use server::cluster::keyring::KeySetting;
 
     use super::*;
     use crate::config::{self, HostInfo, flags::ConfigSources};
@@ -62,7 +64,7 @@ mod tests {
     fn start(dir: &Path, encrypt: &str) -> (IndexedKeys, bool) {
         let mut config = config(dir, encrypt);
         restore(&mut config).unwrap();
-        (gossip_keys::initial(&config), gossip_keys::changed_setting(&config).is_some())
+        (gossip_keys::initial(&config), gossip_keys::key_setting(&config) == KeySetting::Changed)
     }
 
     fn keys(index: u64, keys: &[&str]) -> IndexedKeys {

@@ -260,10 +260,9 @@ impl AgentConfig {
     /// Returns why the agent does not start if it needs a certificate and has none. A development server that
     /// joins no other agents needs none.
     pub fn missing_certificate(&self) -> Option<String> {
-        let has_keys = self.agent_certificate().is_some() || self.tls.shared_secret.is_some();
         let is_alone =
             self.dev && self.is_server() && self.join.is_empty() && self.join_wan.is_empty();
-        let address = self.reachable_address().filter(|_| !has_keys && !is_alone)?;
+        let address = self.reachable_address().filter(|_| !self.has_certificate() && !is_alone)?;
         Some(format!(
             "no certificates configured, but {address} is reachable from other machines: create them with 'causeway tls ca \
              create' and 'causeway tls cert create -{} -dc {}', and set them in tls {{ defaults {{ ca_file, cert_file, \
@@ -272,6 +271,11 @@ impl AgentConfig {
              tls {{ shared_secret = \"SECRET\" }}",
             self.role, self.datacenter,
         ))
+    }
+
+    /// Returns whether the links have another certificate than one of the development CA.
+    pub fn has_certificate(&self) -> bool {
+        self.agent_certificate().is_some() || self.tls.shared_secret.is_some()
     }
 
     /// Returns an address of RPC or gossip that other machines may reach.

@@ -22,8 +22,6 @@ impl AgentConfig {
             self.plain_grpc(),
             self.remote_scripts(),
             self.remote_exec(),
-            self.unencrypted_gossip(),
-            self.open_enrolment(),
             self.shared_secret(),
         ];
         found.into_iter().flatten().collect()
@@ -81,28 +79,10 @@ impl AgentConfig {
         })
     }
 
-    fn unencrypted_gossip(&self) -> Option<String> {
-        let is_local = self.addresses.lan.bind.ip().is_loopback();
-        (self.encrypt.is_none() && !is_local).then(|| {
-            "gossip is not encrypted: others can read and forge it. Set encrypt to a key from \
-             'causeway keygen'"
-                .to_owned()
-        })
-    }
-
     fn shared_secret(&self) -> Option<String> {
         self.tls.shared_secret.as_ref().map(|_| {
             "agents trust a shared secret: every holder of it can act as any node, also as a server, \
              whatever ACLs permit. For production, use certificates from 'causeway tls ca create'"
-                .to_owned()
-        })
-    }
-
-    fn open_enrolment(&self) -> Option<String> {
-        let is_open = self.issuance.as_ref().is_some_and(|issuance| issuance.auto_encrypt);
-        (is_open && !self.acl.settings.enabled && self.encrypt.is_none()).then(|| {
-            "auto_encrypt.allow_tls is true without ACLs and encrypt: everyone who can connect to this \
-             server gets the certificate of a client agent. Set acl.enabled = true"
                 .to_owned()
         })
     }

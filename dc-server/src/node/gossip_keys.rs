@@ -11,7 +11,7 @@ use api::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use lan_agent::pool::{
     LanPool,
-    encryption::KeyRing,
+    encryption::{KeyRing, generated_key},
     gossip_keys::{
         KeyUpdater, KeyUpdaterConfig, KeysInUse, ServerCluster,
         files::{KeyFiles, KeyringFile, SavedKeys},
@@ -19,7 +19,11 @@ use lan_agent::pool::{
     },
 };
 use raft::Raft;
-use server::{cluster::keyring::RaftCluster, dispatch::Dispatcher};
+use rand::{TryRng, rngs::SysRng};
+use server::{
+    cluster::keyring::{KeySetting, RaftCluster},
+    dispatch::Dispatcher,
+};
 use topology::MemberProfile;
 use transport::LinkEndpoint;
 
@@ -50,11 +54,24 @@ pub fn primary(config: &AgentConfig) -> Option<GossipKey> {
     keys.first().and_then(|key| wrapped_base64::decode(&**key).ok()).map(GossipKey)
 }
 
-/// Returns the key in the setting `encrypt` if an operator has changed it since the last start.
-pub(crate) fn changed_setting(config: &AgentConfig) -> Option<Text> {
+pub(crate) fn key_setting(config: &AgentConfig) -> KeySetting {
     let SavedKeys { keys, setting, .. } = saved(config);
     let Confidential(configured) = configured(config);
-    configured.filter(|key| selection::is_new_setting(&keys, setting.as_ref(), key))
+    if configured.is_some_and(|key| selection::is_new_setting(&keys, setting.as_ref(), &key)) {
+        KeySetting::Changed
+    } else {
+        KeySetting::Unchanged
+    }
+}
+
+/// Returns a key for a datacenter that has none; `None` if the agents use the development CA on loopback.
+fn first_key(config: &AgentConfig) -> anyhow::Result<Option<Text>> {
+    if !config.has_certificate() && config.reachable_address().is_none() {
+        return Ok(None);
+    }
+    let mut random = [0; _];
+    SysRng.try_fill_bytes(&mut random)?;
+    Ok(Some(generated_key(random)))
 }
 
 /// Returns the task that keeps the keys of a node up to date. `server` is absent on client agents.
@@ -85,11 +102,16 @@ pub fn task(
         seed: environment.seed,
     });
     let dispatch = server.map(|(_, dispatch)| Arc::clone(dispatch));
-    let introduced = dispatch.zip(changed_setting(config));
+    let Confidential(configured) = configured(config);
+    let setting = key_setting(config);
+    let generated = first_key(config)?;
     Ok(async move {
         let introduce = async {
-            if let Some((dispatch, key)) = introduced {
-                dispatch.keyring.introduce_gossip_key(key).await;
+            let Some(dispatch) = dispatch else { return };
+            if let Some(key) = configured {
+                dispatch.keyring.introduce_gossip_key(key, setting).await;
+            } else if let Some(key) = generated {
+                dispatch.keyring.store_first_key(key).await;
             }
         };
         tokio::join!(updater.run(), introduce);

@@ -9,7 +9,7 @@ use super::{error::RequestError, network::Network, query_params::decode_path};
 use crate::sockets::ClientKey;
 
 /// Default limit for the request line and headers, in bytes.
-pub const HEAD_LEN_MAX: usize = 32 * 1024;
+pub const HEAD_LEN_MAX: usize = 64 * 1024;
 
 /// Default wait of a blocking query.
 pub const WAIT_DEFAULT: Duration = Duration::from_secs(300);

@@ -123,9 +123,8 @@ fn runtime_section(agent: &Agent) -> Value {
 
 fn pool_section(agent: &Agent, members: &[PoolMember]) -> Value {
     let count = |status| members.iter().filter(|member| member.status == status).count();
-    let encrypted = !agent.settings()["encrypt"].is_null();
     let mut pool = json!({
-        "encrypted": encrypted.to_string(),
+        "encrypted": agent.pool.is_encrypted().to_string(),
         "failed": count(MemberStatus::Failed).to_string(),
         "left": count(MemberStatus::Left).to_string(),
         "members": members.len().to_string(),

@@ -1,8 +1,14 @@
 //! The task that owns the gossip engine: applies its outputs and handles commands.
 
+mod clear_text;
 mod joins;
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tokio::{
@@ -18,10 +24,13 @@ use topology::{
 };
 use tracing::{debug, warn};
 
-use self::joins::{PendingJoins, resolve_all};
+use self::{
+    clear_text::ClearText,
+    joins::{PendingJoins, resolve_all},
+};
 use super::{
     Config, LanPoolError, PoolCommand, PoolPublisher, StatePuller,
-    encryption::PacketCipher,
+    encryption::{PacketCipher, read_clear_text, write_clear_text},
     events::{EventRelay, PoolEvents},
     known_addresses::{KnownAddressesFile, addresses_to_save},
     packets::{PacketSocket, recv},
@@ -72,6 +81,7 @@ enum DriverTimer {
     Publish,
     SaveAddresses,
     JoinTimeout,
+    JoinInClearText(Vec<SocketAddr>),
     AnswerTimeout,
     Measure,
     FindServers,
@@ -83,6 +93,7 @@ pub(super) struct LanPoolDriver {
     gossip: gossip::Driver,
     events: PoolEvents,
     cipher: PacketCipher,
+    clear_text: ClearText,
     join: Vec<String>,
     retry_interval: Duration,
     address_file: Option<KnownAddressesFile>,
@@ -115,10 +126,12 @@ impl LanPoolDriver {
     ) -> Self {
         let Config { me, seed, .. } = config;
         let engine = GossipEngine::new(config.gossip, me.clone(), config.boot, seed);
+        publisher.state.is_encrypted.store(config.ring.is_encrypting(), Relaxed);
         Self {
             gossip: gossip::Driver::new(engine, PoolScope::Lan),
             events: PoolEvents::new(me.addr, seed, publisher.event_log(), relay),
             cipher: PacketCipher::new(&me.dc, config.ring, seed),
+            clear_text: ClearText::default(),
             meter: RttMeter::new(config.rtt_measurement, seed, &publisher),
             me,
             socket,
@@ -213,7 +226,11 @@ impl LanPoolDriver {
     }
 
     fn send(&mut self, to: SocketAddr, packet: &[u8]) {
-        self.cipher.encrypt_for(to, packet, &mut self.send_buffer);
+        if self.sends_clear_text(to) {
+            write_clear_text(packet, &mut self.send_buffer);
+        } else {
+            self.cipher.encrypt_for(to, packet, &mut self.send_buffer);
+        }
         match self.socket.send(to, &self.send_buffer) {
             Ok(()) => self.metrics.sent.increment(1),
             Err(error) => {
@@ -231,21 +248,32 @@ impl LanPoolDriver {
         };
         self.metrics.received.increment(1);
         self.joins.record_answer(from);
+        if self.cipher.ring().is_generated()
+            && let Some(data) = read_clear_text(&buf[..len])
+        {
+            return self.handle_clear_text(from, data);
+        }
         match self.cipher.decrypt_from(from, &buf[..len]) {
-            Ok(data) if RttMeter::is_rtt_packet(&data) => self.handle_rtt_packet(from, &data),
-            Ok(data) if PoolEvents::is_event_packet(&data) => {
-                let now = self.started.elapsed();
-                for answer in self.events.handle_packet(now, &data, self.gossip.engine()) {
-                    self.send(from, &answer);
-                }
-            }
-            Ok(data) => self.handle_input(GossipInput::Packet { from, data: data.into() }),
+            Ok(data) => self.handle_packet(from, data.into()),
             Err(why) => {
                 self.metrics.refused.increment(1);
                 if let Some(packets) = self.rejected.count(from.ip(), self.started.elapsed()) {
                     warn!(packets, "LAN pool: {} {}", from.ip(), rejected_senders::explain(why));
                 }
             }
+        }
+    }
+
+    fn handle_packet(&mut self, from: SocketAddr, data: Bytes) {
+        if RttMeter::is_rtt_packet(&data) {
+            self.handle_rtt_packet(from, &data);
+        } else if PoolEvents::is_event_packet(&data) {
+            let now = self.started.elapsed();
+            for answer in self.events.handle_packet(now, &data, self.gossip.engine()) {
+                self.send(from, &answer);
+            }
+        } else {
+            self.handle_input(GossipInput::Packet { from, data });
         }
     }
 
@@ -267,6 +295,7 @@ impl LanPoolDriver {
         if self.gossip.engine().alive() > 1 {
             self.handle_admission();
         }
+        self.end_completed_switch();
         self.publisher.publish_state(self.gossip.engine());
         self.publisher.publish(self.gossip.engine().members().cloned().collect());
         let members = self.publisher.members();
@@ -297,6 +326,7 @@ impl LanPoolDriver {
                 DriverTimer::Publish => self.publish(),
                 DriverTimer::SaveAddresses => self.save_addresses(),
                 DriverTimer::JoinTimeout => self.expire_joins(),
+                DriverTimer::JoinInClearText(addrs) => self.join_in_clear_text(addrs),
                 DriverTimer::AnswerTimeout => self.report_unanswered(),
                 DriverTimer::Measure => self.measure(),
                 DriverTimer::FindServers => self.find_servers(),
@@ -425,7 +455,7 @@ impl LanPoolDriver {
             PoolCommand::Fire { event, done } => {
                 let _ignored = done.send(self.events.fire(self.started.elapsed(), *event));
             }
-            PoolCommand::SetKeys(ring) => self.cipher.set_ring(ring),
+            PoolCommand::SetKeys(ring) => self.set_keys(ring),
         }
     }
 

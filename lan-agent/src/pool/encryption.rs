@@ -10,22 +10,28 @@
 //! packet that it answers: a node that has only the old key can join, and then get the new one.
 //!
 //! Half of each nonce is random and new at each start, the rest is a counter: a nonce repeats under
-//! one key only if two starts draw the same 64 bits. Nodes with keys accept only encrypted packets.
-//! Replayed packets can be decrypted, but the gossip engine ignores outdated information.
+//! one key only if two starts draw the same 64 bits. Nodes with keys accept only encrypted packets,
+//! except for what a generated key needs (`driver/clear_text.rs`). Replayed packets can be decrypted,
+//! but the gossip engine ignores outdated information.
 
 use std::net::SocketAddr;
 
 use aws_lc_rs::aead::{
     AES_128_GCM, AES_192_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
 };
+use base64::{Engine, prelude::BASE64_STANDARD};
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 use topology::Datacenter;
 
-use api::wrapped_base64;
+use api::{catalog::Text, wrapped_base64};
 
 /// Maximum number of keys in a ring: enough for a rotation and a previous one that was not
 /// completed.
 pub const KEYS_MAX: usize = 8;
+
+/// Start of a key that the servers have generated, in base64. The mark is a part of the key, so that it
+/// survives in the files and messages of all versions.
+const GENERATED_PREFIX: &str = "Causeway";
 
 const UNENCRYPTED: u8 = 0;
 const ENCRYPTED: u8 = 1;
@@ -66,10 +72,23 @@ impl EncryptionKey {
     }
 }
 
+/// Returns a marked key of 32 bytes in base64, for a datacenter whose operator has chosen none.
+pub fn generated_key(random: [u8; 26]) -> Text {
+    format!("{GENERATED_PREFIX}{}", BASE64_STANDARD.encode(random)).into()
+}
+
+/// Returns whether the servers have generated the primary key, so that no operator has given it to new agents.
+pub fn is_generated<T: AsRef<str>>(keys: &[T]) -> bool {
+    keys.first().is_some_and(|key| key.as_ref().starts_with(GENERATED_PREFIX))
+}
+
 /// The keys of a pool. The first one encrypts, all of them decrypt. Without keys, packets are not
 /// encrypted.
 #[derive(Debug, Clone, Default)]
-pub struct KeyRing(Vec<EncryptionKey>);
+pub struct KeyRing {
+    keys: Vec<EncryptionKey>,
+    is_generated: bool,
+}
 
 impl KeyRing {
     /// Creates an empty key ring: packets are not encrypted.
@@ -87,19 +106,25 @@ impl KeyRing {
         if keys.len() > KEYS_MAX {
             Err(EncryptionKeyError::TooMany(keys.len()))
         } else {
-            Ok(Self(keys))
+            Ok(Self { keys, is_generated: false })
         }
     }
 
     /// Parses keys in the format of `keygen`, the primary one first.
     pub fn parse<T: AsRef<str>>(keys: &[T]) -> Result<Self, EncryptionKeyError> {
+        let is_generated = is_generated(keys);
         let keys = keys.iter().map(|key| EncryptionKey::parse(key.as_ref()));
         let mut keys = keys.collect::<Result<Vec<_>, _>>()?.into_iter();
-        keys.next().map_or(Ok(Self::plain()), |primary| Self::new(primary, keys.collect()))
+        let Some(primary) = keys.next() else { return Ok(Self::plain()) };
+        Ok(Self { is_generated, ..Self::new(primary, keys.collect())? })
     }
 
     pub fn is_encrypting(&self) -> bool {
-        !self.0.is_empty()
+        !self.keys.is_empty()
+    }
+
+    pub(super) fn is_generated(&self) -> bool {
+        self.is_generated
     }
 }
 
@@ -117,7 +142,20 @@ pub(super) enum PacketError {
 /// Returns whether a packet can be decrypted with a key. For fuzzing.
 pub fn can_decrypt(dc: &Datacenter, key: EncryptionKey, packet: &[u8]) -> bool {
     let from = SocketAddr::from(([127, 0, 0, 1], 0));
-    PacketCipher::new(dc, KeyRing(vec![key]), 0).decrypt_from(from, packet).is_ok()
+    let ring = KeyRing { keys: vec![key], is_generated: false };
+    PacketCipher::new(dc, ring, 0).decrypt_from(from, packet).is_ok()
+}
+
+/// Writes a packet to `out` without encrypting it, replacing its content.
+pub(super) fn write_clear_text(packet: &[u8], out: &mut Vec<u8>) {
+    out.clear();
+    out.push(UNENCRYPTED);
+    out.extend_from_slice(packet);
+}
+
+/// Returns the content of a packet; `None` if it is encrypted.
+pub(super) fn read_clear_text(packet: &[u8]) -> Option<&[u8]> {
+    packet.strip_prefix(&[UNENCRYPTED])
 }
 
 /// Encrypts and decrypts the packets of a node.
@@ -140,6 +178,10 @@ impl PacketCipher {
         Self { ring, context, rng, start, count: 0, last_sender: None }
     }
 
+    pub(super) fn ring(&self) -> &KeyRing {
+        &self.ring
+    }
+
     pub(super) fn set_ring(&mut self, ring: KeyRing) {
         self.ring = ring;
         self.last_sender = None;
@@ -147,14 +189,13 @@ impl PacketCipher {
 
     /// Writes the encrypted packet to `out`, replacing its content.
     pub(super) fn encrypt_for(&mut self, to: SocketAddr, packet: &[u8], out: &mut Vec<u8>) {
-        out.clear();
         let nonce = self.next_nonce();
         let answered = self.last_sender.filter(|(sender, _)| *sender == to);
-        let Some(EncryptionKey(key)) = self.ring.0.get(answered.map_or(0, |(_, key)| key)) else {
-            out.push(UNENCRYPTED);
-            out.extend_from_slice(packet);
-            return;
+        let Some(EncryptionKey(key)) = self.ring.keys.get(answered.map_or(0, |(_, key)| key))
+        else {
+            return write_clear_text(packet, out);
         };
+        out.clear();
         out.push(ENCRYPTED);
         out.extend_from_slice(&nonce);
         let at = out.len();
@@ -194,7 +235,7 @@ impl PacketCipher {
         let len = sealed.len().checked_sub(TAG_LEN).ok_or(PacketError::Malformed)?;
         let (ciphertext, tag) = sealed.split_at(len);
         let mut packet = vec![0; len];
-        for (position, EncryptionKey(key)) in self.ring.0.iter().enumerate() {
+        for (position, EncryptionKey(key)) in self.ring.keys.iter().enumerate() {
             let nonce = Nonce::assume_unique_for_key(*nonce);
             let aad = Aad::from(self.context.as_slice());
             if key.open_separate_gather(nonce, aad, ciphertext, tag, &mut packet).is_ok() {

@@ -16,7 +16,7 @@
 pub mod files;
 pub mod selection;
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use api::{
     catalog::Text,
@@ -25,7 +25,7 @@ use api::{
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use certs::verify::ExpectedPeer;
-use futures::future::join_all;
+use futures::{FutureExt, future::join_all};
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 use transport::{LinkEndpoint, LinkRequest, LinkTarget, RequestKind};
 
@@ -34,7 +34,7 @@ use tokio::{
     task::spawn_blocking,
     time::{Instant, sleep_until, timeout},
 };
-use topology::{MemberProfile, NodeName, NodeRole, PoolMember, member::CLUSTER_TAG};
+use topology::{MemberProfile, MemberStatus, NodeName, NodeRole, PoolMember, member::CLUSTER_TAG};
 use tracing::{debug, info, warn};
 
 use self::{
@@ -42,7 +42,10 @@ use self::{
     selection::{KeySelection, Selected, ServerContact, is_new_setting},
 };
 use crate::{
-    pool::{LanPool, encryption::KeyRing},
+    pool::{
+        LanPool,
+        encryption::{KeyRing, is_generated},
+    },
     sockets::address::{AddressList, resolve},
 };
 
@@ -50,8 +53,8 @@ use crate::{
 /// know the valid keys yet reject it.
 pub const GOSSIP_KEYS: RequestKind = RequestKind(4);
 
-/// Member tag with the index of the keys that a node uses. Absent before the first change, and on
-/// agents that cannot change their keys while they run.
+/// Member tag with the index of the keys that a node uses. 0 on a node without keys. Absent on other nodes
+/// before the first change, and on agents that cannot change their keys while they run.
 const INDEX_TAG: &str = "gossip_keys";
 
 /// Member tag of a client agent that has given up changed keys for an earlier one, as after a rebuild of its servers. An
@@ -116,6 +119,11 @@ pub fn announced_index(node: &MemberProfile) -> u64 {
     node.tags.get(INDEX_TAG).and_then(|index| index.parse().ok()).unwrap_or_default()
 }
 
+/// Returns whether a node has no keys, and can switch to one without being lost. Versions before 0.7.0 cannot.
+pub fn awaits_first_key(node: &MemberProfile) -> bool {
+    node.tags.get(INDEX_TAG).is_some_and(|index| index == "0")
+}
+
 pub fn has_reverted_keys(node: &MemberProfile) -> bool {
     node.tags.contains_key(REVERTED_TAG)
 }
@@ -174,7 +182,8 @@ impl KeyUpdater {
     pub async fn run(mut self) {
         // The setting is only needed for the first start.
         let is_first_start = self.saved.keys.keys.is_empty();
-        if is_first_start && !self.selection.current.keys.is_empty() {
+        // An earlier version may have saved a generated key in Consul's file.
+        if is_first_start && self.has_keys() || is_generated(&self.saved.keys.keys) {
             self.save(SavedKeys {
                 keys: self.selection.current.clone(),
                 setting: self.config.setting.clone(),
@@ -183,17 +192,21 @@ impl KeyUpdater {
             .await;
         }
         self.cluster = self.cluster_id();
-        if self.selection.current.index > 0 || self.cluster.is_some() {
-            self.announce().await;
-        }
+        self.announce().await;
         let mut members = self.config.pool.changes();
+        let mut keys_announced = pin!(wait_for_announced_keys(self.config.pool.clone()).fuse());
         loop {
             let pause = CHECK_BACKOFF.delay(self.unresolved.saturating_add(1));
             let jitter = self.rng.random_range(0.75..1.25);
             let next_check = Instant::now() + pause.mul_f64(jitter);
             while Instant::now() < next_check {
-                sleep_until(next_check.min(Instant::now() + api::poll::delay(CHECK_INTERVAL)))
-                    .await;
+                let tick = next_check.min(Instant::now() + api::poll::delay(CHECK_INTERVAL));
+                tokio::select! {
+                    biased;
+                    // Until it has the key, this node sends clear text that the others may ignore.
+                    () = &mut keys_announced, if !self.has_keys() => break,
+                    () = sleep_until(tick) => {}
+                }
                 self.announce_new_cluster().await;
             }
             members.borrow_and_update();
@@ -206,6 +219,10 @@ impl KeyUpdater {
                 let _unchanged = timeout(CHECK_BACKOFF.max(), members.changed()).await;
             }
         }
+    }
+
+    fn has_keys(&self) -> bool {
+        !self.selection.current.keys.is_empty()
     }
 
     async fn announce_new_cluster(&mut self) {
@@ -315,7 +332,7 @@ impl KeyUpdater {
     /// Tells the other nodes which keys this one has and, on servers, to which cluster it belongs.
     async fn announce(&self) {
         let index = self.selection.current.index;
-        let index = (index > 0).then(|| index.to_string());
+        let index = (index > 0 || !self.has_keys()).then(|| index.to_string());
         // A server has no room for a further tag.
         let is_reverted = self.selection.is_reverted && self.config.cluster.is_none();
         let tags = vec![
@@ -337,11 +354,14 @@ impl KeyUpdater {
         let target = |server: KnownServer| LinkTarget::server(dc, &server.name, server.link);
         let mut targets: Vec<LinkTarget> = live_servers(members, name).map(target).collect();
         if contact == ServerContact::Unreached {
-            let asked: BTreeSet<SocketAddr> = targets.iter().map(|target| target.addr).collect();
-            let known = self.saved.servers.iter().filter(|server| server.name != *name);
-            let known = known.filter(|server| !asked.contains(&server.link));
-            targets.extend(known.cloned().map(target));
-            let asked: BTreeSet<SocketAddr> = targets.iter().map(|target| target.addr).collect();
+            let mut asked: BTreeSet<SocketAddr> = targets.iter().map(|it| it.addr).collect();
+            // A server with another generated key can admit this node, and is then marked as failed.
+            let is_generated = is_generated(&self.selection.current.keys);
+            let failed =
+                members.iter().filter(|it| is_generated && it.status == MemberStatus::Failed);
+            let known = self.saved.servers.iter().cloned().chain(failed.filter_map(known_server));
+            let known = known.filter(|server| server.name != *name && asked.insert(server.link));
+            targets.extend(known.map(target));
             let expect = ExpectedPeer { dc: Some(dc.clone()), role: NodeRole::Server, node: None };
             let configured = resolve_servers(&self.config.servers.current()).await.into_iter();
             let others = configured.filter(|it| !asked.contains(it) && it.ip() != addr.ip());
@@ -398,6 +418,15 @@ impl KeyUpdater {
     }
 }
 
+/// Waits until a server announces keys.
+async fn wait_for_announced_keys(pool: LanPool) {
+    let mut changes = pool.changes();
+    let has_keys = |member: &PoolMember| {
+        member.profile.role == NodeRole::Server && announced_index(&member.profile) > 0
+    };
+    while !pool.members().iter().any(has_keys) && changes.changed().await.is_ok() {}
+}
+
 /// Returns whether the index of a node is that of the servers in the pool.
 fn are_keys_of_servers(members: &[PoolMember], me: &NodeName, index: u64) -> bool {
     let servers = members.iter().filter(|member| is_live_server(member, me));
@@ -439,10 +468,12 @@ fn is_live_server(member: &PoolMember, me: &NodeName) -> bool {
 
 /// Returns the other live servers, sorted by name.
 fn live_servers(members: &[PoolMember], me: &NodeName) -> impl Iterator<Item = KnownServer> {
-    let servers = members.iter().filter(move |member| is_live_server(member, me));
-    servers.filter_map(|member| {
-        Some(KnownServer { name: member.profile.name.clone(), link: member.profile.link? })
-    })
+    members.iter().filter(move |member| is_live_server(member, me)).filter_map(known_server)
+}
+
+fn known_server(member: &PoolMember) -> Option<KnownServer> {
+    let link = member.profile.link.filter(|_| member.profile.role == NodeRole::Server)?;
+    Some(KnownServer { name: member.profile.name.clone(), link })
 }
 
 async fn ask_server(link: &LinkEndpoint, server: &LinkTarget) -> Result<IndexedKeys, String> {
@@ -461,7 +492,7 @@ async fn resolve_servers(names: &[String]) -> Vec<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
-    use topology::{MemberStatus, NodeId};
+    use topology::NodeId;
     use uuid::Uuid;
 
     use super::*;

@@ -10,6 +10,7 @@ use uuid::Uuid;
 
 use super::{encryption::EncryptionKey, *};
 
+mod clear_text;
 mod segments;
 
 /// Nodes that get all packets and full states immediately.

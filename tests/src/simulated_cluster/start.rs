@@ -12,7 +12,7 @@ use certs::{identity::Identity, verify::AcceptPolicy};
 use lan_agent::{
     pool::{
         self, LanPool,
-        encryption::KeyRing,
+        encryption::{KeyRing, generated_key},
         gossip_keys::{KeyUpdater, KeyUpdaterConfig, KeysInUse, ServerCluster, selection},
     },
     servers::{
@@ -25,7 +25,7 @@ use raft::{
     disk::{Disk, DiskError, MemoryDisk},
     recovery::{self, RecoveryError},
 };
-use rand::{RngExt, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use server::{
     cluster::{
         autopilot::health::AutopilotHandle,
@@ -35,7 +35,7 @@ use server::{
         },
         confirmation,
         id::{self, ClusterId},
-        keyring::RaftCluster,
+        keyring::{KeySetting, RaftCluster},
         raft_transport::RaftLinkTransport,
         rebuild::task::RebuildTask,
         sessions::task,
@@ -123,8 +123,9 @@ pub(super) struct NodeStart {
     pub bootstrap_expect: usize,
     /// The failover policy; `None` without a federation.
     pub failover: Option<FailoverPolicy>,
-    /// The setting `encrypt`; `None` if gossip is not encrypted.
+    /// The setting `encrypt`.
     pub gossip_key: Option<Text>,
+    pub generates_gossip_key: bool,
     pub settings: ServerSettings,
     pub acl: AclSettings,
     /// The directory that may have a `peers.json`.
@@ -189,9 +190,7 @@ impl NodeStart {
         let tasks = self.leader_config(autopilot);
         let tasks = LeaderTasks::new(tasks, &raft, (&pool, federation.as_ref()), &link, &agreement);
         tokio::spawn(tasks.run());
-        let gossip_keys = dispatch.keyring.in_use().clone();
-        let cluster = Arc::new(RaftCluster(raft.clone()));
-        self.update_gossip_keys(&link, &pool, gossip_keys, Some(cluster));
+        self.maintain_gossip_keys(&dispatch);
         let service = LinkService {
             dispatch: dispatch.clone(),
             raft: raft.clone(),
@@ -320,6 +319,28 @@ impl NodeStart {
         let client =
             spawned(FirstClusterClient::open(client, self.me.dc, pool.clone(), None, None));
         (client, pool)
+    }
+
+    /// Starts the tasks of a server for the gossip keys.
+    fn maintain_gossip_keys(&self, dispatch: &Arc<Dispatcher>) {
+        let Context { link, pool, raft, .. } = &*dispatch.context;
+        let cluster = Arc::new(RaftCluster(raft.clone()));
+        self.update_gossip_keys(link, pool, dispatch.keyring.in_use().clone(), Some(cluster));
+        if !self.generates_gossip_key {
+            return;
+        }
+
+        let dispatch = dispatch.clone();
+        let configured = self.gossip_key.clone();
+        let generated = generated_key(SmallRng::seed_from_u64(self.seed).random());
+        tokio::spawn(async move {
+            match configured {
+                Some(key) => {
+                    dispatch.keyring.introduce_gossip_key(key, KeySetting::Unchanged).await
+                }
+                None => dispatch.keyring.store_first_key(generated).await,
+            }
+        });
     }
 
     /// Keeps the gossip keys up to date. Nothing is saved, so that the node always starts with the

@@ -1,7 +1,9 @@
-//! Rotation of the gossip key while packets are lost and nodes join, leave and are offline.
+//! Generation and rotation of the gossip key while packets are lost and nodes join, leave and are offline.
 //!
 //! No node saves its keys: it always starts with the one in its configuration, which is removed during
 //! the rotation. Live nodes must never be marked as failed, and the others must return.
+
+mod generated;
 
 use std::{
     collections::BTreeSet,
@@ -44,19 +46,27 @@ struct Rotation {
 impl Rotation {
     /// Starts all nodes except `offline`, and waits until they see each other.
     fn start(seed: u64, offline: usize) -> Self {
+        let mut rotation = Self::plan(seed);
+        rotation.cluster.gossip_key = Some(OLD_KEY.into());
+        rotation.launch(offline);
+        rotation
+    }
+
+    fn plan(seed: u64) -> Self {
         let idle = |_, _, _, _| Box::pin(std::future::pending()) as _;
         let credentials = super::credentials();
-        let mut cluster = SimulatedCluster::new(credentials, SERVERS, AGENTS, seed, Arc::new(idle));
-        cluster.gossip_key = Some(OLD_KEY.into());
+        let cluster = SimulatedCluster::new(credentials, SERVERS, AGENTS, seed, Arc::new(idle));
+        Self { cluster, settled: BTreeSet::new() }
+    }
+
+    fn launch(&mut self, offline: usize) {
         let faults = ActiveFaults {
             loss_percent: 3,
             down: BTreeSet::from([offline]),
             ..ActiveFaults::default()
         };
-        cluster.apply_faults(&faults);
-        let mut rotation = Self { cluster, settled: BTreeSet::new() };
-        rotation.wait_for_return((0..SERVERS + AGENTS).filter(|node| *node != offline));
-        rotation
+        self.cluster.apply_faults(&faults);
+        self.wait_for_return((0..SERVERS + AGENTS).filter(|node| *node != offline));
     }
 
     /// Returns why the nodes do not see each other alive.

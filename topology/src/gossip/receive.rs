@@ -83,6 +83,26 @@ impl GossipEngine {
         }
     }
 
+    /// Handles a `Hello` or `Welcome` like that of a non-member, whichever sender it names, and
+    /// ignores all other packets.
+    pub(super) fn handle_untrusted_packet(
+        &mut self,
+        from: SocketAddr,
+        data: &[u8],
+        out: &mut Vec<GossipOutput>,
+    ) {
+        let Ok(packet) = GossipPacket::decode(data) else { return };
+        if !matches!(packet.kind, PacketKind::Hello(_) | PacketKind::Welcome(_)) {
+            return;
+        }
+
+        if packet.pool == self.pool {
+            self.handle_non_member(from, &packet, out);
+        } else {
+            self.handle_foreign_packet(from, &packet, out);
+        }
+    }
+
     /// If a sender's boot number is lower than the known one for its address, sends it the known
     /// record to refute. Such a sender's clock was set back, or it was marked as failed in a
     /// previous run. The others ignore it until it uses a higher boot number.

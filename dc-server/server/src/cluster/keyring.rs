@@ -2,6 +2,9 @@
 //!
 //! A change that could exclude agents first waits until all live ones are ready for it. If some are
 //! not in time, the request fails and names them, and nothing changes.
+//!
+//! A datacenter without a key gets a generated one. That takes a single write, which earlier versions
+//! understand, too. The members keep in contact by themselves while they switch to it.
 
 mod change;
 
@@ -17,8 +20,11 @@ use api::{
     wrapped_base64,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use lan_agent::pool::gossip_keys::{
-    KeySource, KeysInUse, ServerCluster, announced_index, files::KnownServer,
+use lan_agent::pool::{
+    encryption::is_generated,
+    gossip_keys::{
+        KeySource, KeysInUse, ServerCluster, announced_index, awaits_first_key, files::KnownServer,
+    },
 };
 use raft::{Raft, ReadConsistency};
 use state::{ApplyResult, LogCommand, WriteOp, gossip_keys::GossipKeys};
@@ -27,6 +33,7 @@ use topology::PoolMember;
 use tracing::{info, warn};
 
 use self::change::{KeyChangeError, nodes_behind, plan};
+use super::{reconcile::deregister_absent, task::attempt};
 use crate::context::{Context, json, retry::RetryReason};
 
 /// How long a change waits for agents. They load changed keys within seconds.
@@ -38,6 +45,9 @@ const REMOVAL_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// How often a server checks whether it must introduce the key in its configuration.
 const CONFIGURED_KEY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often a server checks whether the datacenter can get its first key. Until then, gossip is clear text.
+const FIRST_KEY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl From<KeyChangeError> for RetryReason {
     fn from(error: KeyChangeError) -> Self {
@@ -51,7 +61,16 @@ impl From<KeyChangeError> for RetryReason {
 
 pub struct Keyring {
     context: Arc<Context>,
+    /// The key in the setting `encrypt`, in base64.
+    configured: Confidential<Option<Text>>,
     in_use: KeysInUse,
+}
+
+/// Whether an operator has changed `encrypt` since the last start of a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum KeySetting {
+    Changed,
+    Unchanged,
 }
 
 /// The cluster that the keys of a server belong to.
@@ -76,9 +95,9 @@ impl ServerCluster for RaftCluster {
 }
 
 impl Keyring {
-    /// `configured` is the key in the setting `encrypt`, in base64.
     pub(crate) fn new(context: Arc<Context>, configured: Option<Text>) -> Self {
-        Self { context, in_use: KeysInUse::new(GossipKeys::configured(configured).shared()) }
+        let in_use = KeysInUse::new(GossipKeys::configured(configured.clone()).shared());
+        Self { context, configured: Confidential(configured), in_use }
     }
 
     pub(crate) async fn answer(
@@ -110,6 +129,16 @@ impl Keyring {
         match state.gossip_keys().index() {
             0 => GossipKeys::configured(self.in_use.load().keys.first().cloned()),
             _ => state.gossip_keys().clone(),
+        }
+    }
+
+    /// Returns the keys that an operator has chosen, the primary one first.
+    pub fn chosen_keys(&self) -> Confidential<Vec<Text>> {
+        let keys = self.gossip_keys().shared().keys;
+        if is_generated(&keys) {
+            Confidential(Vec::from_iter(self.configured.0.clone()))
+        } else {
+            keys
         }
     }
 
@@ -179,16 +208,44 @@ impl Keyring {
         }
     }
 
-    /// Introduces a key that an operator has configured on this server since its last start, if the
-    /// datacenter still uses others. Ends when the datacenter has used the key.
-    pub async fn introduce_gossip_key(&self, key: Text) {
+    /// Stores `key` as the first key of a datacenter that has none. Ends when the datacenter has stored keys.
+    pub async fn store_first_key(&self, key: Text) {
+        let raft = &self.context.raft;
+        while self.gossip_keys().index() == 0 {
+            sleep(api::poll::delay(FIRST_KEY_INTERVAL)).await;
+            let is_leader = raft.confirm_leadership(ReadConsistency::Lease).await.is_ok();
+            if !is_leader || !self.can_switch_to_first_key() {
+                continue;
+            }
+
+            let op = WriteOp::SetGossipKeys { keys: vec![key.clone()].into(), index: 0 };
+            let write = async { raft.write(LogCommand::new(None, &op)).await.map(|_applied| ()) };
+            if attempt("storing the first gossip key", write).await.is_ok() {
+                info!("generated a gossip key, because encrypt is not set");
+            }
+        }
+    }
+
+    fn can_switch_to_first_key(&self) -> bool {
+        let members = self.context.pool.members();
+        let state = self.context.raft.view().load();
+        let mut alive = members.iter().filter(|member| member.is_alive());
+        // A server that has just started does not know all members yet.
+        alive.all(|member| awaits_first_key(&member.profile))
+            && deregister_absent(&members, state.catalog()).next().is_none()
+    }
+
+    /// Introduces the key in the setting `encrypt` if the datacenter has never used it, and either the
+    /// setting has changed or the present key is a generated one. Ends when nothing is left to do.
+    pub async fn introduce_gossip_key(&self, key: Text, setting: KeySetting) {
         let raft = &self.context.raft;
         loop {
             sleep(CONFIGURED_KEY_INTERVAL).await;
             // Only a leader has certainly applied the log, which may contain the keys.
             let is_leader = raft.confirm_leadership(ReadConsistency::Lease).await.is_ok();
             let keys = self.gossip_keys();
-            if !keys.is_new(&key) && (is_leader || keys.index() > 0) {
+            let is_outdated = setting == KeySetting::Changed || is_generated(&keys.shared().keys);
+            if !(is_outdated && keys.is_new(&key)) && (is_leader || keys.index() > 0) {
                 return;
             }
             if !is_leader {

@@ -137,7 +137,7 @@ fn deregister(host: &CatalogHost) -> WriteOp {
 }
 
 /// Deregisters nodes with a `serfHealth` check that are missing from the pool.
-fn deregister_absent<'a>(
+pub(super) fn deregister_absent<'a>(
     members: &'a [PoolMember],
     catalog: &'a Catalog,
 ) -> impl Iterator<Item = WriteOp> + 'a {

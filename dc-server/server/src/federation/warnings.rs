@@ -14,8 +14,10 @@ use api::{
     catalog::Text,
 };
 use certs::expiry::ChainCertificate;
+use lan_agent::pool::encryption::is_generated;
 use state::{
     ReplicatedState,
+    gossip_keys::InstalledKey,
     primary::MERGED_TOKENS_MAX,
     rebuild::{AgentProgress, GlobalRecords, GossipKeyState, Rebuild},
     record_table::RecordKey,
@@ -145,11 +147,12 @@ fn describe_rebuild(rebuild: Rebuild, agents: &AgentCount, token: &Authorizer) -
     )
 }
 
-/// The key from the configuration is the only one that no change has installed.
+/// The first key is the only one that no change has installed. It is from the configuration, or generated.
 fn uses_reverted_gossip_key(state: &ReplicatedState) -> bool {
     let keys = state.gossip_keys();
+    let is_configured = |key: &InstalledKey| key.since == 0 && !is_generated(&[&*key.key]);
     state.rebuild().is_some_and(|rebuild| rebuild.gossip_key == GossipKeyState::Reverted)
-        && (keys.index() == 0 || keys.keys().iter().any(|key| key.since == 0))
+        && (keys.index() == 0 || keys.keys().iter().any(is_configured))
 }
 
 fn describe_merged_tokens(accessors: &[Text], token: &Authorizer) -> Option<String> {

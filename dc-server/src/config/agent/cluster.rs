@@ -59,9 +59,9 @@ pub(in crate::config) const KEYS: &[ConfigKey] = &[
     ignored(
         "encrypt_verify_incoming",
         Bool,
-        "unencrypted packets are always rejected if encrypt is set",
+        "members with a gossip key always reject unencrypted gossip",
     ),
-    ignored("encrypt_verify_outgoing", Bool, "packets are always encrypted if encrypt is set"),
+    ignored("encrypt_verify_outgoing", Bool, "members with a gossip key always encrypt gossip"),
     used("leave_on_terminate", Bool),
     used("skip_leave_on_interrupt", Bool),
     used("performance.leave_drain_time", Time).default_time(Duration::from_secs(5)),

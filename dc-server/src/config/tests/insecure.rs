@@ -6,7 +6,6 @@ use super::*;
 const SECURE: &str = r#"
     data_dir = "/d"
     bind_addr = "10.0.0.1"
-    encrypt = "qDOPBEr+/oUVeOFQOnVypxwDaHzLrD+lvjo5vCEBbZ0="
     enable_local_script_checks = true
     acl { enabled = true default_policy = "deny" }
 "#;
@@ -30,7 +29,6 @@ fn each_insecure_setting_has_one_warning() {
         ("acl { default_policy = \"allow\" }", "acl.default_policy is \"allow\""),
         ("client_addr = \"0.0.0.0\"", "the HTTP API on 0.0.0.0:8500 is not encrypted"),
         ("enable_script_checks = true", "enable_script_checks is true"),
-        ("encrypt = \"\"", "gossip is not encrypted"),
     ] {
         let found = insecure(&[], &[SECURE, body]);
         let [warning] = found.as_slice() else { panic!("{body}: {found:?}") };

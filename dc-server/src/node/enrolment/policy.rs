@@ -59,7 +59,8 @@ pub trait EnrolmentBackend: Send + Sync + 'static {
     /// Returns the addresses of the servers in the LAN pool.
     fn join_addresses(&self) -> Vec<String>;
 
-    /// Returns the gossip keys in base64, the primary one first; none if gossip is not encrypted.
+    /// Returns the gossip keys that an operator has chosen in base64, the primary one first. A generated
+    /// key is no credential, because an agent only gets it with its certificate.
     fn gossip_keys(&self) -> Confidential<Vec<Text>>;
 }
 
@@ -100,7 +101,7 @@ impl EnrolmentBackend for ServerAgent {
     }
 
     fn gossip_keys(&self) -> Confidential<Vec<Text>> {
-        self.dispatch.keyring.gossip_keys().shared().keys
+        self.dispatch.keyring.chosen_keys()
     }
 }
 
@@ -201,9 +202,13 @@ impl CredentialPolicy {
             let key = wrapped_base64::decode(&**key);
             key.is_ok_and(|key| claim.binding.verify(&key, &credentials.gossip_key_proof))
         };
-        let knows_key = keys.is_empty() || keys.iter().any(is_proven);
-        match (self.auto_encrypt, knows_key) {
+        match (self.auto_encrypt, keys.iter().any(is_proven)) {
             (true, true) => Ok(()),
+            (true, false) if keys.is_empty() => {
+                Err("nothing proves that the agent belongs here: set \
+                encrypt on the servers and on the agent, or enable ACLs and set acl.tokens.agent"
+                    .to_owned())
+            }
             (true, false) => Err("the agent has neither a token nor the gossip key of this \
                                   datacenter: set acl.tokens.agent or encrypt on it"
                 .to_owned()),

@@ -214,8 +214,9 @@ async fn without_acls_the_gossip_key_is_required() {
         let error = scenario.attempt("web", wrong_key, "", None).await.err().unwrap();
         assert!(error.to_string().contains("the gossip key"), "{error}");
     }
-    let open = Scenario::start(Acls::Disabled, "", None);
-    open.attempt("web", "", "", None).await.unwrap();
+    let without_key = Scenario::start(Acls::Disabled, "", None);
+    let error = without_key.attempt("web", "", "", None).await.err().unwrap();
+    assert!(error.to_string().contains("nothing proves"), "{error}");
 }
 
 fn authorization(key: &TestKey) -> JwtAuthorization {

@@ -86,6 +86,7 @@ impl LanPoolDriver {
             let _ignored = done.send(Err(LanPoolError::Join(text)));
             return;
         }
+        self.schedule_clear_text_join(&addrs);
         // Nodes are often configured with the addresses of all nodes, including their own. It
         // counts as answered.
         if addrs.contains(&self.me.addr) {

@@ -5,6 +5,9 @@
 //! gossip-keys.json     index of these keys, the setting `encrypt` at that time, the last known servers
 //! ```
 //!
+//! Generated keys are in the second file instead. Versions before 0.7.0 treat a key in the first one as
+//! configured, and would keep it even if their servers were rebuilt without a key.
+//!
 //! An unreadable file is logged and ignored: the node then asks the servers for the keys.
 
 use std::{io, net::SocketAddr, path::PathBuf};
@@ -18,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use topology::NodeName;
 use tracing::warn;
 
-use crate::pool::encryption::KeyRing;
+use crate::pool::encryption::{KeyRing, is_generated};
 
 const KEYRING_FILE: &str = "serf/local.keyring";
 const INDEX_FILE: &str = "gossip-keys.json";
@@ -48,6 +51,7 @@ pub struct SavedKeys {
 #[serde(default)]
 struct IndexFile {
     index: u64,
+    generated: Confidential<Vec<Text>>,
     setting: Confidential<Option<Text>>,
     servers: Vec<KnownServer>,
 }
@@ -78,12 +82,16 @@ impl KeyFiles {
 
     pub fn load(&self) -> SavedKeys {
         let index_path = Some(self.data_dir.join(INDEX_FILE));
-        let IndexFile { index, setting, servers } =
+        let IndexFile { index, generated, setting, servers } =
             SavedFile::new(index_path, "the index of the gossip keys", LEN_MAX).load();
-        let keys = self.read_keyring().unwrap_or_else(|error| {
+        let mut keys = self.read_keyring().unwrap_or_else(|error| {
             warn!(%error, file = KEYRING_FILE, "could not read a file, ignoring it");
             Vec::new()
         });
+        if keys.is_empty() && self.keyring == KeyringFile::On && KeyRing::parse(&generated).is_ok()
+        {
+            keys = generated.0;
+        }
         // The index belongs to the keys.
         let index = if keys.is_empty() { 0 } else { index };
         SavedKeys { keys: IndexedKeys { index, keys: keys.into() }, setting, servers }
@@ -91,7 +99,13 @@ impl KeyFiles {
 
     pub fn save(&self, saved: &SavedKeys) -> io::Result<()> {
         let SavedKeys { keys, setting, servers } = saved;
+        let mut generated = Confidential::default();
         let (index, setting) = match self.keyring {
+            KeyringFile::On if is_generated(&keys.keys) => {
+                files::remove(&self.keyring_path())?;
+                generated = keys.keys.clone();
+                (keys.index, setting.clone())
+            }
             KeyringFile::On => {
                 // An unreadable file is replaced, too.
                 let is_saved = |before: Vec<Text>| before == *keys.keys;
@@ -103,7 +117,7 @@ impl KeyFiles {
             KeyringFile::Off => (0, Confidential::default()),
         };
         let servers = servers[..servers.len().min(SERVERS_MAX)].to_vec();
-        let index = IndexFile { index, setting, servers };
+        let index = IndexFile { index, generated, setting, servers };
         files::replace_json(&self.data_dir.join(INDEX_FILE), &index)
     }
 
@@ -132,6 +146,7 @@ mod tests {
     use std::fs;
 
     use super::*;
+    use crate::pool::encryption::generated_key;
 
     const ONE: &str = "AQEBAQEBAQEBAQEBAQEBAQ==";
     const TWO: &str = "AgICAgICAgICAgICAgICAg==";
@@ -155,6 +170,23 @@ mod tests {
         assert_eq!(files.load(), saved());
         let keyring = fs::read_to_string(dir.path().join(KEYRING_FILE)).unwrap();
         assert_eq!(keyring, format!("[\"{TWO}\",\"{ONE}\"]"));
+    }
+
+    #[test]
+    fn generated_key_is_moved_out_of_the_keyring_of_consul() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = KeyFiles::new(dir.path().to_owned(), KeyringFile::On);
+        let keys = vec![generated_key([1; 26])];
+        files.write_keyring(&keys).unwrap();
+        let generated = SavedKeys { keys: IndexedKeys { index: 7, keys: keys.into() }, ..saved() };
+        files.save(&generated).unwrap();
+        assert_eq!(files.load(), generated);
+        assert!(!files.keyring_path().exists());
+
+        let disabled = KeyFiles::new(dir.path().to_owned(), KeyringFile::Off);
+        assert_eq!(disabled.load().keys, IndexedKeys::default());
+        disabled.save(&generated).unwrap();
+        assert_eq!(files.load().keys, IndexedKeys::default());
     }
 
     #[test]

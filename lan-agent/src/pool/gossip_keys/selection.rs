@@ -14,6 +14,7 @@
 //! | --- | --- |
 //! | a later index | the reported keys |
 //! | an earlier index | the reported keys after [`EARLIER_INDEX_AFTER`]. A server that has just started may be behind for a moment; servers that were rebuilt stay behind |
+//! | another generated key | the reported keys at once, if its own do not reach the servers. A cluster generates only one key, so the servers were rebuilt |
 //! | the same index with other keys | the reported keys, if its own do not reach the servers |
 //! | no keys (earlier versions, or gossip is not encrypted) | its own keys, if they reach the servers, otherwise the setting |
 //!
@@ -23,6 +24,8 @@ use std::time::Duration;
 
 use api::{catalog::Text, rpc::keyring::IndexedKeys};
 use tokio::time::Instant;
+
+use crate::pool::encryption::is_generated;
 
 /// How long the servers must have an earlier index before a node uses their keys.
 pub(super) const EARLIER_INDEX_AFTER: Duration = Duration::from_secs(30);
@@ -109,7 +112,10 @@ impl KeySelection {
             return Selected::Current;
         }
         let is_earlier = reported.index < self.current.index || reported.keys.is_empty();
-        if is_earlier {
+        let is_rebuilt = is_generated(&valid.keys)
+            && is_generated(&self.current.keys)
+            && valid.keys.first() != self.current.keys.first();
+        if is_earlier && !is_rebuilt {
             let since = *self.earlier_since.get_or_insert(now);
             if now.duration_since(since) < EARLIER_INDEX_AFTER {
                 return Selected::Undecided;
@@ -134,6 +140,7 @@ impl KeySelection {
             ServerContact::Reached if reported.keys.is_empty() => {
                 IndexedKeys { index: reported.index, keys: self.current.keys.clone() }
             }
+            ServerContact::Reached if self.current.keys.is_empty() => reported.clone(),
             ServerContact::Reached if reported.index > self.current.index => reported.clone(),
             ServerContact::Reached if reported.index < self.current.index && is_shared => {
                 reported.clone()
@@ -213,6 +220,22 @@ mod tests {
         assert_eq!(selected(&outdated, &current, Unreached), [current.clone(), current.clone()]);
         let other_history = keys(9, &["c"]);
         assert_eq!(selected(&new, &other_history, Unreached)[0], other_history);
+    }
+
+    #[test]
+    fn key_that_rebuilt_servers_have_generated_is_used_at_once() {
+        let old = keys(9, &["CausewayA", "b"]);
+        let rebuilt = keys(3, &["CausewayB"]);
+        assert_eq!(selected(&old, &rebuilt, Unreached)[0], rebuilt);
+        assert_eq!(selected(&old, &rebuilt, Reached)[1], old);
+        let behind = keys(3, &["CausewayA"]);
+        assert_eq!(selected(&old, &behind, Unreached)[0], old);
+    }
+
+    #[test]
+    fn admitted_node_without_keys_uses_those_of_the_servers() {
+        let reported = keys(0, &["CausewayA"]);
+        assert_eq!(selected(&keys(0, &[]), &reported, Reached)[0], reported);
     }
 
     #[test]

@@ -34,7 +34,7 @@ fn client(net: &TestLan, number: u8, segment: &str) -> TestNode {
     net.start_in(config, Vec::new(), true)
 }
 
-fn event(number: u128) -> UserEvent {
+pub(super) fn event(number: u128) -> UserEvent {
     UserEvent {
         id: Uuid::from_u128(number),
         name: "deploy".into(),
@@ -50,7 +50,7 @@ fn names(members: &[PoolMember]) -> Vec<&str> {
 }
 
 /// Two servers, and a client in each segment: `n3`, `n4` in `alpha` and `n5` in `beta`.
-async fn start(net: &TestLan) -> [TestNode; 5] {
+pub(super) async fn start(net: &TestLan) -> [TestNode; 5] {
     let nodes = [
         server(net, 1),
         server(net, 2),

@@ -24,8 +24,8 @@ const NAMES_MAX: usize = 10;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum KeyChangeError {
     #[error(
-        "the gossip of this datacenter is not encrypted (encryption not enabled). To enable it, \
-             set encrypt on all agents and restart them together"
+        "the gossip of this datacenter is not encrypted (encryption not enabled). The servers \
+             generate a key if they have certificates, as soon as all live agents run 0.7.0 or later"
     )]
     NotEncrypted,
     #[error("invalid key: {0}. Create one with keygen")]

@@ -82,6 +82,7 @@ use crate::{
         },
         removal::RemovalStore,
         requests::FederationRequests,
+        roster::WanRoster,
         warnings::WarningSources,
     },
     mesh::{MeshConfig, requests::MeshRequests, traffic::TrafficTable},
@@ -133,6 +134,7 @@ pub struct Features {
 
 impl Dispatcher {
     pub fn new(context: Context, features: Features) -> Arc<Self> {
+        let had_federation = WanRoster::open(features.data_dir.as_deref(), false).has_addresses();
         let Features { failover, mirrors, removals, coordinates, autopilot, data_dir, .. } =
             features;
         let shared = Arc::new(context);
@@ -172,7 +174,7 @@ impl Dispatcher {
                 renewal: features.sessions,
                 lock_attempts: Default::default(),
             },
-            snapshots: Snapshots::new(context(), features.joins_wan),
+            snapshots: Snapshots::new(context(), features.joins_wan, had_federation),
             load: Load::default(),
             limiter: RequestLimiter::new(NodeRole::Server),
             metrics: RouteMetrics::resolve(),
@@ -333,7 +335,7 @@ impl Dispatcher {
         let primary = match &request.dc {
             _ if !request.operation.is_for_primary() => None,
             Some(dc) if origin == Origin::Agent && !names.shares_primary_with(dc) => None,
-            _ => Some(names.primary.current().dc),
+            _ => Some(names.primary_for(&request.operation).dc),
         };
         route::decide(request, origin, &names.home, primary.as_ref(), context)
     }

@@ -43,7 +43,8 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
            newer version, is rejected and changes nothing. With ACLs, this requires the\n\
            permission acl:write.\n\n    \
            $ % snapshot restore backup.snap\n\n\
-           The snapshot of another datacenter is rejected, unless -from-datacenter names it.\n\n\
+           The snapshot of another datacenter is rejected, unless -from-datacenter names it. So is\n\
+           one of another cluster with the same name, if it lacks keys of a cluster that is not rebuilt.\n\n\
            In a federation, the configuration entries and the global ACL records stay as they are.\n\
            With -global-records, a restore of the primary datacenter replaces them in all\n\
            datacenters, so that revoked tokens become valid again. The command lists the changes\n\
@@ -53,7 +54,7 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
            -global-records=false.",
     flags: flags! {
         "dry-run" => "Only list the changes of global records that would be undone or kept.",
-        "from-datacenter=name" => "Accept a snapshot that was saved in this other datacenter.",
+        "from-datacenter=name" => "Accept a snapshot that another datacenter or cluster of this name has saved.",
         "global-records" => "Also restore the global records, in all datacenters.",
     },
     ..CliCommand::for_datacenter(run)
@@ -113,7 +114,8 @@ fn describe_changes(changes: &GlobalChanges, tense: &str) -> String {
                   Tokens that were revoked since the snapshot then become valid again.";
     match changes.outcome {
         GlobalOutcome::NotPrimary => {
-            "Configuration entries and global ACL records stay as they are: this is not the primary datacenter.".to_owned()
+            "Configuration entries and global ACL records stay as they are: this is not the primary datacenter.\n\
+             Local tokens come from the snapshot: delete those again that were revoked since.".to_owned()
         }
         GlobalOutcome::Undone | GlobalOutcome::Kept if changes.is_empty() => {
             "Configuration entries and global ACL records have not changed since the snapshot.".to_owned()
@@ -129,7 +131,7 @@ fn describe_changes(changes: &GlobalChanges, tense: &str) -> String {
             if list.is_empty() { " none" } else { &list }
         ),
         GlobalOutcome::Kept => format!(
-            "Other datacenters share the configuration entries and global ACL records.\n\
+            "Configuration entries and global ACL records stay as they are.\n\
              These changes since the snapshot {tense} kept:{list}\n{advice}"
         ),
     }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use host::blocking::in_place;
 use raft::{RaftLeader, RaftServer, ReadConsistency};
 use state::{
-    ApplyResult, LogCommand, WriteOp,
+    ApplyResult, LogCommand, ReplicatedState, WriteOp,
     command::support::{CommandGroup, REBUILDS_REVISION},
     restore::{ABANDONED, RestoreScope},
     snapshot::SnapshotFormatError,
@@ -48,16 +48,19 @@ pub(crate) struct Snapshots {
     staging: Semaphore,
     /// Whether the configuration has addresses of other datacenters.
     joins_wan: bool,
+    /// Whether this server knew another datacenter before its start. That one may be down since then.
+    had_federation: bool,
 }
 
 impl Snapshots {
-    pub(crate) fn new(context: Arc<Context>, joins_wan: bool) -> Self {
+    pub(crate) fn new(context: Arc<Context>, joins_wan: bool, had_federation: bool) -> Self {
         Self {
             context,
             saves: OpenSaves::default(),
             import: PendingImport::default(),
             staging: Semaphore::new(1),
             joins_wan,
+            had_federation,
         }
     }
 
@@ -267,6 +270,9 @@ impl Snapshots {
         let is_own = snapshot.cluster().is_some() && snapshot.cluster() == state.cluster();
         let origin = staged.datacenter().or(is_own.then_some(home));
         check_origin(origin, wanted.from.as_ref(), home)?;
+        if wanted.from.is_none() {
+            check_cluster(&snapshot, &state, home)?;
+        }
         drop(state);
 
         if primary.dc != *home {
@@ -302,6 +308,26 @@ fn check_origin(
         ))),
         Some(_) | None => Ok(()),
     }
+}
+
+/// Refuses the snapshot of another cluster with the same name, such as a test system, if keys would be lost that it has
+/// never had. So the backup of an earlier cluster can be restored repeatedly.
+fn check_cluster(
+    snapshot: &ReplicatedState,
+    state: &ReplicatedState,
+    home: &Datacenter,
+) -> Result<(), RpcError> {
+    let is_foreign = snapshot.cluster().is_some() && snapshot.cluster() != state.cluster();
+    let awaits_restore = state.rebuild().is_some_and(|rebuild| rebuild.awaits_restore);
+    let has_all_keys =
+        || state.kv().entries_below("").all(|(key, _)| snapshot.kv().get(key).is_some());
+    if !is_foreign || awaits_restore || in_place(has_all_keys) {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "from another cluster with the name {home}, and lacks keys of this one. To delete them, use causeway \
+         snapshot restore -from-datacenter={home} (over HTTP: ?from-datacenter={home})"
+    )))
 }
 
 fn upload_in_progress() -> RpcError {

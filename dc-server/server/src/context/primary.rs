@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::{
     config_entry::SERVICE_INTENTIONS,
-    rpc::{Answer, Operation, RpcError, RpcRequest},
+    rpc::{Answer, Operation, RecordWrite, RpcError, RpcRequest},
 };
 use state::{
     WriteOp, primary::ReplicatedRecords, record_table::changes::ChangeTime, view::StateView,
@@ -108,11 +108,33 @@ impl PrimaryHandle {
 }
 
 impl Context {
+    /// Returns the primary that applies a write. A datacenter that awaits its acceptance still writes its own records,
+    /// so that an operator can revoke a token or deny a connection there.
+    pub(crate) fn primary_for(&self, operation: &Operation) -> Primary {
+        let primary = self.primary.current();
+        let changes_record = matches!(
+            operation,
+            Operation::AclWrite(_)
+                | Operation::IntentionChange(_)
+                | Operation::Write(
+                    RecordWrite::ConfigSet { .. } | RecordWrite::ConfigDelete { .. }
+                )
+        );
+        if changes_record && self.is_unaccepted() {
+            Primary { dc: self.home.clone(), ..primary }
+        } else {
+            primary
+        }
+    }
+
     /// Tells whether a write in the primary of this datacenter reaches another datacenter. It does not if that one is
     /// unknown, or configured with another primary. A promotion overrides the configuration everywhere.
     pub(crate) fn shares_primary_with(&self, other: &Datacenter) -> bool {
         let Primary { epoch, dc: primary } = self.primary.current();
-        if *other == self.home || *other == primary {
+        if *other == self.home || self.is_unaccepted() {
+            return *other == self.home;
+        }
+        if *other == primary {
             return true;
         }
         let Some(federation) = &self.federation else { return false };
@@ -168,7 +190,7 @@ impl Context {
         if !operation.is_for_primary() {
             return Ok(None);
         }
-        let Primary { epoch, dc } = self.primary.current();
+        let Primary { epoch, dc } = self.primary_for(operation);
         if dc == self.home { Ok(Some(epoch)) } else { Err(RetryReason::LeaderChanged) }
     }
 

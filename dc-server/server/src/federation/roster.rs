@@ -51,6 +51,11 @@ impl WanRoster {
         Self { file, saved, rejoins }
     }
 
+    /// Returns whether the server has known another datacenter before its start.
+    pub fn has_addresses(&self) -> bool {
+        !self.saved.is_empty()
+    }
+
     /// Joins with the saved addresses if necessary, and keeps the file up to date.
     pub async fn run(mut self, federation: Federation) {
         let mut changes = federation.changes();

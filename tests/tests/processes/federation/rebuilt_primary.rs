@@ -176,3 +176,43 @@ async fn rebuilt_primary_has_its_configured_token_once() {
     wait_for_tokens(&cluster, 0).await;
     wait_for_tokens(&cluster, 1).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn global_records_stay_while_the_other_datacenter_is_down_since_a_restart() {
+    let mut cluster = federation().await;
+    let backup = cluster.dir().join("dc1.snap").display().to_string();
+    run(&cluster, &["snapshot", "save", &backup]);
+    write(&cluster, "new").await;
+    let roster = cluster.agents[0].data_dir().join("wan-roster.json");
+    until(timeouts::CHANGE, "dc1 has saved the address of dc2", async || {
+        roster.exists().then_some(()).ok_or_else(String::new)
+    })
+    .await;
+
+    cluster.agents.iter_mut().for_each(AgentProcess::kill);
+    cluster.agents[0].configure(json!({ "retry_join_wan": [] }));
+    cluster.agents[0].start().await;
+    cluster.leader("dc1", None).await;
+    let (_, kept) = run(&cluster, &["snapshot", "restore", &backup]);
+    assert!(kept.contains("were kept:\n  created  service-defaults/new"), "{kept}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_of_another_cluster_with_the_same_name_deletes_no_keys_unasked() {
+    let spec = [DatacenterSpec { dc: "dc1", servers: 1, clients: 0 }];
+    let (staging, production) = tokio::join!(Cluster::start(&spec), Cluster::start(&spec));
+    let backup = staging.dir().join("dc1.snap").display().to_string();
+    run(&staging, &["snapshot", "save", &backup]);
+    let client = production.agents[0].client();
+    client.kv_put("order", "paid").await.unwrap();
+    write(&production, "new").await;
+
+    let err = refusal(&production, &["snapshot", "restore", &backup]);
+    assert!(err.contains("-from-datacenter=dc1"), "{err}");
+    assert!(client.kv_get("order").await.unwrap().is_some());
+
+    let keep = "-global-records=false";
+    run(&production, &["snapshot", "restore", "-from-datacenter=dc1", keep, &backup]);
+    assert_eq!(client.kv_get("order").await.unwrap(), None);
+    wait_for(&production, "new", "old").await;
+}

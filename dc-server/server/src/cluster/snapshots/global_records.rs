@@ -39,10 +39,13 @@ impl Snapshots {
         let (outcome, incomplete) = if wanted.global {
             (GlobalOutcome::Undone, false)
         } else if is_of_other_cluster {
-            self.recover().await?
+            let (outcome, incomplete) = self.recover().await?;
+            (if wanted.keeps_global { GlobalOutcome::Kept } else { outcome }, incomplete)
+        } else if wanted.keeps_global {
+            (GlobalOutcome::Kept, false)
         } else if self.is_only_datacenter().await {
             (GlobalOutcome::Undone, false)
-        } else if is_of_consul && !wanted.keeps_global {
+        } else if is_of_consul {
             return Err(missing_choice().into());
         } else {
             (GlobalOutcome::Kept, false)
@@ -90,6 +93,7 @@ impl Snapshots {
 
     async fn is_only_datacenter(&self) -> bool {
         self.context.remote_datacenters().is_empty()
+            && !self.had_federation
             && !(self.joins_wan && self.context.has_unreached_wan_address().await)
     }
 
@@ -97,7 +101,8 @@ impl Snapshots {
     fn misses_datacenters(&self) -> bool {
         let Some(federation) = &self.context.federation else { return false };
         let remote = self.context.remote_datacenters();
-        (self.joins_wan && remote.is_empty()) || remote.iter().any(|dc| federation.is_lost(dc))
+        let expects_others = self.joins_wan || self.had_federation;
+        (expects_others && remote.is_empty()) || remote.iter().any(|dc| federation.is_lost(dc))
     }
 }
 

@@ -114,7 +114,7 @@ impl AclRequests {
     ) -> Result<Answer, RetryReason> {
         self.require_acl_enabled()?;
         let names = &self.context;
-        let Primary { epoch, dc: primary } = names.primary.current();
+        let Primary { epoch, dc: primary } = names.primary_for(&request.operation);
         let is_primary = primary == names.home;
         // The primary datacenter writes all existing tokens like global ones.
         let (global, as_global);

@@ -256,7 +256,10 @@ fn result_of(
     federation: &Federation,
 ) -> Result<Answer, RpcError> {
     let forwarded = forwarded.map_err(|error| forward_error(request, error, federation));
-    decode_answer(if request.operation.is_for_primary() {
+    let is_known = |dc| federation.health(dc).is_some();
+    let is_misspelled =
+        request.dc.as_ref().is_some_and(|dc| *dc != federation.me().dc && !is_known(dc));
+    decode_answer(if request.operation.is_for_primary() && !is_misspelled {
         forwarded.map_err(primary::unreachable_error)?
     } else {
         forwarded?

@@ -6,13 +6,15 @@
 //! ```
 //!
 //! While the records are unaccepted, the datacenter sends none of them to others, and copies no ACL records: tables
-//! with a record in common are merged without asking. Its tokens keep working at home. They permit nothing in mirrors,
-//! and cannot change the federation (`context::access`).
+//! with a record in common are merged without asking. Its tokens keep working at home, where they can still change its
+//! records. They permit nothing in mirrors, and cannot change the federation (`context::access`).
 //!
 //! This only applies with ACLs. Without them, anyone may write global records anyway.
 
+use std::sync::Arc;
+
 use api::{
-    acl::{Access, Permission, Resource},
+    acl::{ANONYMOUS_ACCESSOR, Access, Permission, Resource},
     acl_record::TOKEN,
     rpc::{Operation, RpcError, RpcRequest, rebuild::AcceptableWarning},
 };
@@ -20,7 +22,7 @@ use raft::{RaftError, ReadConsistency};
 use state::{
     LogCommand, ReplicatedState, WriteOp,
     primary::{RecordOrigin, ReplicatedRecords},
-    record_table::changes::ChangeTime,
+    record_table::{Record, RecordDefinition, RecordText, changes::ChangeTime},
     watch::WatchTopic,
 };
 use tokio::time::{Duration, timeout};
@@ -29,6 +31,7 @@ use topology::{Datacenter, Primary};
 use super::{
     merged_tokens,
     plan::{PrimaryTable, shares_history},
+    recovery::RemoteCopy,
 };
 use crate::context::{Context, retry::RetryReason};
 
@@ -109,6 +112,17 @@ pub(crate) async fn accept(context: &Context, request: &RpcRequest) -> Result<bo
         }
         error => error,
     })?;
+    let remote = RemoteCopy::fetch(context, &primary).await?;
+    let conflicts = conflicts(&context.raft.view().load(), &remote.config_entries, &remote.acl);
+    if !conflicts.is_empty() {
+        let home = &context.home;
+        let reason = format!(
+            "nothing was accepted: {home} and {primary} disagree on {}. Make these records in {home} the same as in \
+             {primary}, with a token of {home}, or change them in {primary}",
+            conflicts.join(", ")
+        );
+        return Err(RpcError::Bad(reason).into());
+    }
     set_origin(context, RecordOrigin::Primary(primary)).await?;
 
     let watch = context.raft.view().watches().watch(vec![WatchTopic::Acl]);
@@ -123,6 +137,35 @@ pub(crate) async fn accept(context: &Context, request: &RpcRequest) -> Result<bo
     };
     let _merged_later = timeout(MERGE_TIMEOUT, merged).await;
     Ok(true)
+}
+
+/// Names the records that a merge would change on one of the two sides. That could drop a deny, or open the federation to
+/// requests without a token.
+fn conflicts(state: &ReplicatedState, entries: &PrimaryTable, acl: &PrimaryTable) -> Vec<String> {
+    let local = state.config_entries();
+    // Otherwise the primary's entry wins over a deletion here.
+    let is_related = shares_history(local, entries);
+    let differs = |theirs: &&Arc<Record<RecordText>>| {
+        let key = theirs.key();
+        match local.get(&key.kind, &key.name) {
+            Some(ours) => ours.definition.body() != theirs.definition.body(),
+            None => {
+                is_related && local.latest_change(&key).is_some_and(|it| it.time > theirs.modified)
+            }
+        }
+    };
+    let keys = entries.all().filter(differs).map(|record| record.key());
+    let mut names = Vec::from_iter(keys.map(|key| format!("{}/{}", key.kind, key.name)));
+
+    // The primary only stores its anonymous token once that has been changed.
+    let anonymous =
+        state.acl().stored(TOKEN, ANONYMOUS_ACCESSOR).and_then(|it| it.definition.as_token());
+    let has_rights = anonymous
+        .is_some_and(|token| token.grants != Default::default() || !token.roles.is_empty());
+    if has_rights && acl.get(TOKEN, ANONYMOUS_ACCESSOR).is_none() {
+        names.push("the permissions of the anonymous token".to_owned());
+    }
+    names
 }
 
 /// Refuses, in the primary, the tokens of a datacenter whose version only announces them and does not wait for an acceptance.

@@ -32,10 +32,10 @@ pub(crate) struct RemoteCopies {
     silent: Vec<Datacenter>,
 }
 
-struct RemoteCopy {
+pub(super) struct RemoteCopy {
     dc: Datacenter,
-    config_entries: PrimaryTable,
-    acl: PrimaryTable,
+    pub(super) config_entries: PrimaryTable,
+    pub(super) acl: PrimaryTable,
 }
 
 impl RemoteCopies {
@@ -120,7 +120,7 @@ impl RemoteCopies {
 }
 
 impl RemoteCopy {
-    async fn fetch(context: &Context, dc: &Datacenter) -> Result<Self, RpcError> {
+    pub(super) async fn fetch(context: &Context, dc: &Datacenter) -> Result<Self, RpcError> {
         let fetch = async |table: ReplicatedTable| {
             let request = RpcRequest {
                 dc: Some(dc.clone()),

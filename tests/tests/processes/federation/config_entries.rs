@@ -217,8 +217,8 @@ async fn without_a_common_primary_a_write_goes_to_the_datacenter_that_it_names()
     wait_everywhere(&cluster, &[1], WEB, Some("2s")).await;
     client.delete(&format!("{WEB}?dc=dc2")).await.unwrap().ok().unwrap();
     wait_everywhere(&cluster, &[1], WEB, None).await;
-    let misspelled = client.put("/v1/config?dc=cd2", resolver("3s")).await.unwrap();
-    assert!(misspelled.text().contains("No path to datacenter"), "{}", misspelled.text());
+    let error = client.put("/v1/config?dc=cd2", resolver("3s")).await.unwrap().text();
+    assert!(error.contains("unknown datacenter cd2") && !error.contains("promote"), "{error}");
 
     assert_eq!(client.json(WEB).await.unwrap()["ConnectTimeout"], "1s");
 }

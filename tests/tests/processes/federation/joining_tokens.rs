@@ -107,3 +107,29 @@ async fn the_records_of_a_joining_datacenter_only_apply_at_home_until_they_are_a
     get_until(dc1, INTENTIONS, StatusCode::OK, "web").await;
     get_until(dc2, MIRRORED, StatusCode::OK, "dc1").await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_joining_datacenter_changes_its_own_records_and_must_resolve_conflicts() {
+    let cluster = join().await;
+    let [dc1, dc2] = &cluster.agents[..] else { unreachable!() };
+    get_until(dc2, "/v1/acl/replication", StatusCode::OK, ACCEPT).await;
+    let anonymous = "/v1/acl/token/00000000-0000-0000-0000-000000000002";
+    let set_anonymous = async |policies| {
+        let body = json!({ "Policies": policies }).to_string();
+        dc2.client().put(anonymous, body).await.unwrap().ok().unwrap();
+    };
+    let accept = "operator accept -datacenter=dc2 joined-records";
+
+    run_until(dc1, MANAGEMENT, "intention create -replace web db", 0, "").await;
+    run_until(dc2, OWN, "intention create -replace -deny web db", 0, "").await;
+    run_until(dc2, OWN, "intention check web db", 2, "Denied").await;
+    set_anonymous(json!([{ "Name": "global-management" }])).await;
+    let conflicts = "service-intentions/db, the permissions of the anonymous token";
+    run_until(dc1, MANAGEMENT, accept, 1, conflicts).await;
+
+    set_anonymous(json!([])).await;
+    dc2.client().delete(INTENTIONS).await.unwrap().ok().unwrap();
+    run_until(dc1, MANAGEMENT, accept, 0, "Accepted").await;
+    run_until(dc2, MANAGEMENT, "intention get web db", 0, "allow").await;
+    run_until(dc1, MANAGEMENT, "intention get web db", 0, "allow").await;
+}

@@ -56,7 +56,10 @@ use futures::{
     future::{join, join_all},
     stream::{FuturesUnordered, StreamExt},
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
 use topology::{
     Coordinate, MemberProfile, NodeName, PoolMember,
     gossip::{self, NotJoined, PeerCredentials},
@@ -77,6 +80,9 @@ pub const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// Of each kind of request that all agents repeat; Consul's rate for coordinates.
 const POLLS_PER_SECOND_MAX: f64 = 64.0;
 
+/// How long an event waits for the first key. The members have it about a second after the first election.
+const FIRST_KEY_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Maximum number of queued commands. They come from operators and from state exchanges of servers.
 const COMMANDS_MAX: usize = 64;
 
@@ -88,6 +94,8 @@ pub struct Config {
     pub bind: SocketAddr,
     /// Encryption keys of the pool.
     pub ring: KeyRing,
+    /// Whether the servers generate a key if the pool has none.
+    pub expects_key: bool,
     /// Addresses to join: `host`, `host:port`, IPv6 with or without brackets.
     pub join: Vec<String>,
     /// Interval between attempts to join.
@@ -147,6 +155,10 @@ pub enum LanPoolError {
     InvalidState,
     #[error(transparent)]
     Event(#[from] EventError),
+    #[error(
+        "gossip is not encrypted yet: retry when the datacenter has a leader, which generates the key"
+    )]
+    NoKey,
     #[error("the agent is stopping")]
     Stopped,
 }
@@ -195,6 +207,7 @@ struct PoolState {
     monitors_servers: Arc<AtomicBool>,
     is_queued: Arc<AtomicBool>,
     is_encrypted: Arc<AtomicBool>,
+    expects_key: Arc<AtomicBool>,
     /// The size of the pool, also while most members are not known yet.
     size: Arc<AtomicUsize>,
 }
@@ -480,8 +493,22 @@ impl LanPool {
     /// Fires an event in this datacenter. This node receives it, too.
     pub async fn fire(&self, event: UserEvent) -> Result<(), LanPoolError> {
         event.validate()?;
+        self.wait_for_first_key().await?;
         let event = Box::new(event);
         Ok(request(&self.commands, |done| PoolCommand::Fire { event, done }).await??)
+    }
+
+    /// Keeps the payload of an event off the network while the members are about to get their first key.
+    async fn wait_for_first_key(&self) -> Result<(), LanPoolError> {
+        let mut changes = self.changes();
+        let switched = async {
+            while self.state.expects_key.load(Relaxed) && gossip_keys::is_switching(&self.members())
+            {
+                changes.changed().await.map_err(|_| LanPoolError::Stopped)?;
+            }
+            Ok(())
+        };
+        timeout(FIRST_KEY_TIMEOUT, switched).await.unwrap_or(Err(LanPoolError::NoKey))
     }
 
     /// The events of the pool, including those for other nodes. [`crate::Agent::events`] has those

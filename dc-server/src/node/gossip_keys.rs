@@ -64,9 +64,14 @@ pub(crate) fn key_setting(config: &AgentConfig) -> KeySetting {
     }
 }
 
-/// Returns a key for a datacenter that has none; `None` if the agents use the development CA on loopback.
+/// Returns whether a datacenter without a key gets one. It does not if the agents use the development CA on loopback.
+pub(super) fn expects_key(config: &AgentConfig) -> bool {
+    config.has_certificate() || config.reachable_address().is_some()
+}
+
+/// Returns a key for a datacenter that has none.
 fn first_key(config: &AgentConfig) -> anyhow::Result<Option<Text>> {
-    if !config.has_certificate() && config.reachable_address().is_none() {
+    if !expects_key(config) {
         return Ok(None);
     }
     let mut random = [0; _];

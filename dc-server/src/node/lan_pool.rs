@@ -22,6 +22,7 @@ pub(super) fn bind_pool(
         me: me.clone(),
         bind: config.addresses.lan.bind,
         ring: KeyRing::parse(&gossip_keys::initial(config).keys)?,
+        expects_key: gossip_keys::expects_key(config),
         join: config.join.retry.clone(),
         retry_interval: config.join.interval,
         roster: data_dir.map(|dir| dir.path().join("lan-roster.json")),

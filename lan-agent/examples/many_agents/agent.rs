@@ -130,6 +130,7 @@ impl AgentStart {
             seed: self.seed,
             boot: self.boot_ms,
             gossip: GossipConfig::lan(),
+            expects_key: false,
             rtt_measurement: pool::RttMeasurement::On,
         };
         let puller = Arc::new(UnlistedPuller::new(link.clone(), self));

@@ -126,6 +126,7 @@ impl LanPoolDriver {
     ) -> Self {
         let Config { me, seed, .. } = config;
         let engine = GossipEngine::new(config.gossip, me.clone(), config.boot, seed);
+        publisher.state.expects_key.store(config.expects_key, Relaxed);
         publisher.state.is_encrypted.store(config.ring.is_encrypting(), Relaxed);
         Self {
             gossip: gossip::Driver::new(engine, PoolScope::Lan),

@@ -124,6 +124,12 @@ pub fn awaits_first_key(node: &MemberProfile) -> bool {
     node.tags.get(INDEX_TAG).is_some_and(|index| index == "0")
 }
 
+/// Returns whether live members lack the first key, and none keeps the servers from generating it.
+pub(super) fn is_switching(members: &[PoolMember]) -> bool {
+    let alive = || members.iter().filter(|member| member.is_alive()).map(|member| &member.profile);
+    alive().any(awaits_first_key) && alive().all(|node| node.tags.contains_key(INDEX_TAG))
+}
+
 pub fn has_reverted_keys(node: &MemberProfile) -> bool {
     node.tags.contains_key(REVERTED_TAG)
 }
@@ -192,7 +198,9 @@ impl KeyUpdater {
             .await;
         }
         self.cluster = self.cluster_id();
-        self.announce().await;
+        if self.selection.current.index > 0 || self.cluster.is_some() || !self.has_keys() {
+            self.announce().await;
+        }
         let mut members = self.config.pool.changes();
         let mut keys_announced = pin!(wait_for_announced_keys(self.config.pool.clone()).fuse());
         loop {

@@ -120,6 +120,7 @@ fn config(number: u8) -> Config {
         seed: u64::from(number),
         boot: 1,
         gossip: gossip::GossipConfig::lan(),
+        expects_key: false,
         rtt_measurement: RttMeasurement::On,
     }
 }

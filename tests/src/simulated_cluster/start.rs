@@ -397,6 +397,7 @@ impl NodeStart {
             seed: self.seed,
             boot: self.boot_ms(),
             gossip: gossip::GossipConfig::lan(),
+            expects_key: false,
             rtt_measurement: pool::RttMeasurement::On,
         };
         let puller = Arc::new(LinkStatePuller::new(link.clone()));

@@ -112,3 +112,15 @@ async fn member_that_never_loads_the_key_does_not_keep_the_pool_open() {
     one.load_first_key().await;
     one.wait_status("n2", Some(MemberStatus::Failed)).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_event_waits_for_the_first_key() {
+    let net = TestLan::default();
+    let node = net.start(1, |config| config.expects_key = true);
+    node.announce_index(0).await;
+    sleep(SECOND).await;
+    assert_eq!(node.pool.fire(event(1)).await, Err(LanPoolError::NoKey));
+
+    let (fired, ()) = tokio::join!(node.pool.fire(event(2)), node.load_first_key());
+    assert_eq!(fired, Ok(()));
+}

@@ -83,6 +83,7 @@ impl SegmentNetwork {
             seed: seed * 1000 + number as u64,
             boot: 1,
             gossip: GossipConfig::lan(),
+            expects_key: false,
             rtt_measurement: pool::RttMeasurement::On,
         };
         let addr = SocketAddr::new(me.addr.ip(), ALPHA_PORT);

@@ -155,26 +155,27 @@ fn gateway_mode(args: &ParsedArgs) -> anyhow::Result<Option<GatewayMode>> {
 
 /// Reads a flag that is an address to listen on.
 fn socket_addr(args: &ParsedArgs, flag: &str) -> anyhow::Result<Option<SocketAddr>> {
-    socket_addr_or(args, flag, Ipv4Addr::UNSPECIFIED)
+    socket_addr_or(args, flag, Some(Ipv4Addr::UNSPECIFIED))
 }
 
-/// Same, but `:PORT` is a port of `default_ip`.
+/// Same, but `:PORT` is a port of `default_ip`, or invalid without one.
 fn socket_addr_or(
     args: &ParsedArgs,
     flag: &str,
-    default_ip: Ipv4Addr,
+    default_ip: Option<Ipv4Addr>,
 ) -> anyhow::Result<Option<SocketAddr>> {
     let parse = |text| {
         parse_socket_addr(text, default_ip).with_context(|| {
-            format!("-{flag}: {text:?} is not of the form IP:port, or :port for {default_ip}")
+            let short = default_ip.map(|ip| format!(", or :port for {ip}")).unwrap_or_default();
+            format!("-{flag}: {text:?} is not of the form IP:port{short}")
         })
     };
     args.text(flag).map(parse).transpose()
 }
 
-fn parse_socket_addr(text: &str, default_ip: Ipv4Addr) -> Option<SocketAddr> {
+fn parse_socket_addr(text: &str, default_ip: Option<Ipv4Addr>) -> Option<SocketAddr> {
     let addr = match text.rsplit_once(':')? {
-        ("", port) => SocketAddr::from((default_ip, port.parse().ok()?)),
+        ("", port) => SocketAddr::from((default_ip?, port.parse().ok()?)),
         ("localhost", port) => SocketAddr::from((Ipv4Addr::LOCALHOST, port.parse().ok()?)),
         _ => text.parse().ok()?,
     };
@@ -192,20 +193,22 @@ fn host_port(args: &ParsedArgs, flag: &str) -> anyhow::Result<Option<HostPort>> 
     args.text(flag).map(parse).transpose()
 }
 
-/// Reads all values of a flag of the form `NAME:[IP:]PORT`. These ports authenticate nobody, so the default is loopback.
+/// Reads all values of a flag of the form `NAME:[IP:]PORT`.
 fn named_ports<'a>(
     args: &'a ParsedArgs,
     flag: &'a str,
+    default_ip: Option<Ipv4Addr>,
 ) -> anyhow::Result<Vec<(&'a str, SocketAddr)>> {
     let parse = |text: &'a str| {
         let (name, addr) = text.split_once(':').filter(|(name, _)| !name.is_empty())?;
         let addr = if addr.contains(':') { addr.to_owned() } else { format!(":{addr}") };
-        Some((name, parse_socket_addr(&addr, Ipv4Addr::LOCALHOST)?))
+        Some((name, parse_socket_addr(&addr, default_ip)?))
     };
     let mut ports = Vec::new();
     for text in args.values(flag) {
         let (name, addr) = parse(text).with_context(|| {
-            format!("-{flag}: {text:?} is not of the form service:port or service:IP:port")
+            let short = if default_ip.is_some() { "service:port or " } else { "" };
+            format!("-{flag}: {text:?} is not of the form {short}service:IP:port")
         })?;
         if ports.iter().any(|(_, other)| *other == addr) {
             bail!("-{flag}: {addr} is used twice");

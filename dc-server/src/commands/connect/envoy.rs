@@ -243,7 +243,7 @@ fn only(ids: Vec<String>) -> anyhow::Result<String> {
 fn admin_address(text: &str) -> anyhow::Result<SocketAddr> {
     // Port 0 selects a free one.
     let resolved = || text.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6);
-    super::parse_socket_addr(text, Ipv4Addr::UNSPECIFIED)
+    super::parse_socket_addr(text, Some(Ipv4Addr::UNSPECIFIED))
         .or_else(resolved)
         .with_context(|| format!("-admin-bind: {text:?} is not of the form address:port"))
 }

@@ -42,17 +42,19 @@ const FLAGS: fn() -> Vec<Flag> = cli::flags! {
     "address=ip" => "IP address for the ports of the entry. The default is 0.0.0.0.",
     "domain=domain" => "Domain of the host names of services. The default is consul.",
     "service=name" => "Identity of the gateway. The default is ingress-gateway.",
-    "register" => "Register the gateway at the agent with its first port while it runs.",
+    "register" => "Register the gateway at the agent with its first port while it runs. Each port then needs an address.",
     "proxy-id=id" => "ID to register. The default is the name.",
     GATEWAY_MODE,
 };
 
 pub(super) fn role(args: &ParsedArgs) -> anyhow::Result<Role> {
     let service = args.text("service").unwrap_or("ingress-gateway");
-    let tcp = named_ports(args, "tcp")?.into_iter();
+    // The gateway authenticates nobody. A registration must not send other machines to loopback unasked.
+    let default_ip = (!args.is_set("register")).then_some(Ipv4Addr::LOCALHOST);
+    let tcp = named_ports(args, "tcp", default_ip)?.into_iter();
     let mut ports: IngressPorts =
         tcp.map(|(service, addr)| (addr, IngressPort::Tcp(service.to_owned()))).collect();
-    if let Some(addr) = socket_addr_or(args, "listen", Ipv4Addr::LOCALHOST)? {
+    if let Some(addr) = socket_addr_or(args, "listen", default_ip)? {
         if ports.insert(addr, IngressPort::Http(host_routes(args)?)).is_some() {
             bail!("-listen: {addr} is also used by -tcp");
         }

@@ -1,5 +1,7 @@
 //! `causeway connect proxy`: the built-in sidecar proxy.
 
+use std::net::Ipv4Addr;
+
 use anyhow::{Context, bail};
 use cli::{
     CliCommand,
@@ -75,7 +77,7 @@ fn fixed(args: &ParsedArgs, service: &str) -> anyhow::Result<SidecarConfig> {
         (None, None) => None,
         _ => bail!("-listen and -service-addr must be used together"),
     };
-    let upstreams = named_ports(args, "upstream")?.into_iter();
+    let upstreams = named_ports(args, "upstream", Some(Ipv4Addr::LOCALHOST))?.into_iter();
     let upstreams: Vec<_> =
         upstreams.map(|(name, addr)| UpstreamListener::new(name, addr)).collect();
     if public.is_none() && upstreams.is_empty() {

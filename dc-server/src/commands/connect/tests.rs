@@ -66,6 +66,8 @@ fn invalid_flags_are_rejected_with_a_reason() {
         ("gateway -register -address=8443", "IP:port"),
         ("ingress -route=a=b", "requires -listen"),
         ("ingress -listen=:1 -route=a:80=b", "host=service"),
+        ("ingress -listen=:1 -register", "not of the form IP:port"),
+        ("ingress -tcp=db:1 -register", "not of the form service:IP:port"),
         ("ingress -listen=:1 -tcp=db:1", "also used by -tcp"),
         ("terminating -link=a", "-address is missing"),
         ("terminating -address=:1 -link=*", "name of a service"),

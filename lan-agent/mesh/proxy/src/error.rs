@@ -21,7 +21,10 @@ pub enum ProxyError {
 /// Why a connection or an HTTP request was not forwarded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectionError {
-    #[error("the service has no healthy instance, or no healthy mesh gateway leads to one")]
+    #[error(
+        "the service has no healthy instance, no healthy mesh gateway leads to one, or it is outside of the mesh and \
+        neither named by the gateway nor allowed by intentions"
+    )]
     NoInstance,
     #[error("the agent has not listed the instances of the service yet")]
     NotLoaded,

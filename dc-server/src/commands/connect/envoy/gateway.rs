@@ -135,7 +135,7 @@ fn address_json(addr: SocketAddr) -> Value {
 }
 
 fn socket_addr(flag: &str, text: &str) -> anyhow::Result<SocketAddr> {
-    parse_socket_addr(&expand(flag, text)?, Ipv4Addr::UNSPECIFIED)
+    parse_socket_addr(&expand(flag, text)?, Some(Ipv4Addr::UNSPECIFIED))
         .with_context(|| format!("-{flag}: {text:?} is not of the form IP:port, or :port"))
 }
 

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use api::namespace;
+use api::json_record::namespace;
 use bytes::Bytes;
 use client::{
     AgentConnection, ApiRequest, ConnectionConfig,

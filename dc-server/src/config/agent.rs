@@ -292,7 +292,8 @@ impl AgentConfig {
 
 impl ConfigBuilder<'_> {
     pub(super) fn agent(&mut self) -> Option<AgentConfig> {
-        if let Err(error) = api::namespace::check("partition", self.text("partition").unwrap_or(""))
+        if let Err(error) =
+            api::json_record::namespace::check("partition", self.text("partition").unwrap_or(""))
         {
             self.add_rule_violation(error.to_string());
         }

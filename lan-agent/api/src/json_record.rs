@@ -13,6 +13,7 @@
 
 pub mod ignored;
 pub mod limits;
+pub mod namespace;
 pub mod repeated_keys;
 
 mod schema;
@@ -31,7 +32,7 @@ use self::{
     ignored::{IgnoredFields, Place},
     spelling::normalized,
 };
-use crate::{catalog::Text, namespace};
+use crate::catalog::Text;
 
 /// Where a record comes from, which determines what is accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

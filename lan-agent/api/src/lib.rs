@@ -34,7 +34,6 @@ pub mod intention_change;
 pub mod json_record;
 pub mod limits;
 pub mod mesh_ca;
-pub mod namespace;
 pub mod ordered_watch;
 pub mod poll;
 pub mod prepared_query;

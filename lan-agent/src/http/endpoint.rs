@@ -4,8 +4,7 @@
 use std::sync::Arc;
 
 use api::{
-    json_record::FieldError,
-    namespace,
+    json_record::{FieldError, namespace},
     rpc::span::{RequestSpan, SpanContext, SpanResult, SpanSubject},
 };
 use axum::{

@@ -6,7 +6,7 @@
 
 use answers::kv::KvEntry;
 use anyhow::anyhow;
-use api::namespace;
+use api::json_record::namespace;
 use api::wrapped_base64;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

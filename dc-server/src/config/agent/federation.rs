@@ -18,6 +18,7 @@ use api::{
 use ipnet::IpNet;
 use lan_agent::path_checks::PathCheckSettings;
 use serde::Serialize;
+use serde_json::Value;
 use server::{
     failover::drain::{
         progress::check_expiry,
@@ -255,6 +256,7 @@ impl ConfigBuilder<'_> {
     fn is_requested(&mut self, block: &str, keys: &[&str], remedy: &str) -> bool {
         let is_requested = keys.iter().any(|key| match self.value(&format!("{block}.{key}")) {
             Some(SettingValue::TextList(items)) => !items.is_empty(),
+            Some(SettingValue::Raw(Value::Object(block))) => !block.is_empty(),
             value => value.is_some(),
         });
         if !is_requested && self.role == NodeRole::Server && self.has_settings(&format!("{block}."))

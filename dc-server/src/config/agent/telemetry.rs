@@ -241,7 +241,7 @@ mod tests {
                 "disable_hostname": true,
                 "filter": { "allowed": ["consul.http"], "blocked": ["consul"], "default": false },
                 "otlp": {
-                    "url": "https://otel:4318/v1/traces",
+                    "url": "https://otel:4318",
                     "headers": ["authorization"],
                     "service_name": "causeway",
                     "resource_attributes": { "env": "x" },

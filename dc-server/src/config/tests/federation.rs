@@ -107,6 +107,7 @@ fn a_block_that_only_tunes_failover_or_practices_is_rejected_with_the_line_to_ad
     for (block, line) in [
         ("failover { max_failing = \"30%\" }", "add min_healthy = 1"),
         ("failover { hold_down = \"5s\" spill = false }", "add min_healthy = 1"),
+        ("failover { weights = {} }", "add min_healthy = 1"),
         ("failover { datacenters = [] }", "add min_healthy = 1"),
         ("practice { exclude = [\"2026-12-24\"] }", "add interval = \"168h\""),
     ] {

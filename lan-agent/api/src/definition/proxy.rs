@@ -16,9 +16,8 @@ use crate::{
             Any, FixedFlag, FixedObject, Flag, Name, ObjectList, SmallNumber, Text, TextList,
             TextOr,
         },
-        ObjectSchema, RecordFields, RecordFormat,
+        ObjectSchema, RecordFields, RecordFormat, namespace,
     },
-    namespace,
 };
 
 /// Address that upstreams without `LocalBindAddress` listen on.

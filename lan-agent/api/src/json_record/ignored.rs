@@ -18,10 +18,9 @@ use primitives::duration;
 use serde_json::Value;
 
 use super::{
-    FieldError,
+    FieldError, namespace,
     spelling::{normalized, resembles},
 };
-use crate::namespace;
 
 /// The names by which a request may mean its datacenter. `dc` is too short for [`resembles`], so its typos are listed.
 pub const DATACENTER: &[&str] = &["datacenter", "dc", "cd", "dcs"];

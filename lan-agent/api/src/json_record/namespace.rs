@@ -4,7 +4,7 @@
 
 use serde_json::Value;
 
-use crate::json_record::{FieldError, spelling::normalized};
+use super::{FieldError, spelling::normalized};
 
 /// The fields, parameters, headers, flags and variables that select a namespace or a partition, in [`normalized`] form.
 const SELECTORS: [&str; 9] = [

@@ -95,7 +95,7 @@ async fn weighted_is_no_target_selection() {
 async fn parameters_are_mapped_to_selection() {
     let rig = answering("[]");
     let path = "/v1/health/service/web?node-meta=rack:r1&node-meta=zone:a:b&node-meta=alone\
-                &tag=V1&tag=x%20y&near=_agent&filter=Node.ID+%3D%3D+a&filter=x&ns=team&dc=dc2&index=5&wait=3s&stale";
+                &tag=V1&tag=x%20y&near=_agent&filter=Node.ID+%3D%3D+a&filter=x&ns=default&dc=dc2&index=5&wait=3s&stale";
     rig.client.get(path).await;
     let request = rig.fake.last_request();
     let selection = Selection {

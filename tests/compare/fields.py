@@ -61,7 +61,7 @@ def items(first: Json, further: Callable[[int], Json], limit: int | None) -> Siz
 
 
 def records(first: Json, further: Callable[[int], Json], count: int = RECORDS_MAX) -> Sized:
-    return items(first, further, count, count)
+    return items(first, further, count)
 
 
 def texts(first: str) -> Sized:

@@ -147,7 +147,9 @@ impl Context {
 
     /// Returns the primary datacenter, and the time of the latest change of intentions that this one has copied.
     pub(crate) fn copied_intentions(&self) -> Option<(Datacenter, u64)> {
-        let primary = Some(self.primary.current().dc).filter(|dc| *dc != self.home)?;
+        // The primary would wait for the own intentions of an unaccepted datacenter, which never arrive.
+        let primary = Some(self.primary.current().dc)
+            .filter(|dc| *dc != self.home && !self.is_unaccepted())?;
         let state = self.raft.view().load();
         let latest = state.config_entries().change_times(SERVICE_INTENTIONS).max()?;
         (latest > ChangeTime::CONFIGURED).then(|| (primary, latest.ms()))

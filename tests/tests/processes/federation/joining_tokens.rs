@@ -122,7 +122,7 @@ async fn a_joining_datacenter_changes_its_own_records_and_must_resolve_conflicts
 
     run_until(dc1, MANAGEMENT, "intention create -replace web db", 0, "").await;
     run_until(dc2, OWN, "intention create -replace -deny web db", 0, "").await;
-    run_until(dc2, OWN, "intention check web db", 2, "Denied").await;
+    run_until(dc2, OWN, "intention check web db", 1, "Denied").await;
     set_anonymous(json!([{ "Name": "global-management" }])).await;
     let conflicts = "service-intentions/db, the permissions of the anonymous token";
     run_until(dc1, MANAGEMENT, accept, 1, conflicts).await;

@@ -48,7 +48,7 @@ pub(crate) struct Snapshots {
     staging: Semaphore,
     /// Whether the configuration has addresses of other datacenters.
     joins_wan: bool,
-    /// Whether this server knew another datacenter before its start. That one may be down since then.
+    /// Whether this server knew another datacenter before its start. The other datacenter may have been down since then.
     had_federation: bool,
 }
 

@@ -127,8 +127,9 @@ impl Context {
         }
     }
 
-    /// Tells whether a write in the primary of this datacenter reaches another datacenter. It does not if that one is
-    /// unknown, or configured with another primary. A promotion overrides the configuration everywhere.
+    /// Tells whether a write in the primary of this datacenter reaches another datacenter. It does not if the other
+    /// datacenter is unknown, or configured with another primary. A promotion overrides the configuration
+    /// everywhere.
     pub(crate) fn shares_primary_with(&self, other: &Datacenter) -> bool {
         let Primary { epoch, dc: primary } = self.primary.current();
         if *other == self.home || self.is_unaccepted() {

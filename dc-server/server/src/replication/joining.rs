@@ -54,13 +54,13 @@ pub(super) async fn note_primary(context: &Context, primary: &Primary) -> Result
     set_origin(context, origin).await
 }
 
-/// Returns whether the records here belong to those of the primary, by an acceptance or because they come from there.
+/// Returns whether the records here belong to the primary's table, by an acceptance or because they come from there.
 pub(super) fn is_member(context: &Context, primary: &Primary) -> bool {
     let state = context.raft.view().load();
     state.primary().origin() == Some(&RecordOrigin::Primary(primary.dc.clone()))
 }
 
-/// Returns whether records may be merged with those of the primary. `is_foreign` is the result of [`is_foreign`].
+/// Returns whether records may be merged with the primary's records. `is_foreign` is the result of [`is_foreign`].
 pub(super) async fn admit(
     context: &Context,
     primary: &Primary,

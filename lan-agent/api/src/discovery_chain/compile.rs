@@ -177,7 +177,7 @@ pub fn check_change<'a>(
             }
             if !before.contains(&problem) {
                 return Err(format!(
-                    "this change would break another entry, so change or delete that one first: {problem}"
+                    "this change would break another entry, so change or delete that entry first: {problem}"
                 ));
             }
         }

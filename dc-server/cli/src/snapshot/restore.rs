@@ -44,7 +44,8 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
            permission acl:write.\n\n    \
            $ % snapshot restore backup.snap\n\n\
            The snapshot of another datacenter is rejected, unless -from-datacenter names it. So is\n\
-           one of another cluster with the same name, if it lacks keys of a cluster that is not rebuilt.\n\n\
+           one of another cluster with the same name if it lacks keys that exist here, unless\n\
+           this cluster is rebuilt.\n\n\
            In a federation, the configuration entries and the global ACL records stay as they are.\n\
            With -global-records, a restore of the primary datacenter replaces them in all\n\
            datacenters, so that revoked tokens become valid again. The command lists the changes\n\

@@ -64,7 +64,7 @@ use lan_agent::{
     local, path_checks,
     pool::{LanPool, packets::PacketNetwork},
     remote_exec,
-    servers::rpc_client::RpcClient,
+    servers::{cluster_memory::CACHE_FILE, rpc_client::RpcClient},
     tokens::AgentTokens,
     watches::WatchRunner,
 };
@@ -325,7 +325,7 @@ fn agent_config(
         failover: config.http.client_failover(),
         acl: config.acl.settings.clone(),
         tokens: tokens.clone(),
-        cache_file: data_dir.as_ref().map(|dir| dir.path().join("cache")),
+        cache_file: data_dir.as_ref().map(|dir| dir.path().join(CACHE_FILE)),
         seed: environment.seed,
         started_ms: environment.boot_ms,
     }

@@ -16,6 +16,7 @@
 
 pub mod entry;
 pub mod prune;
+pub mod rows;
 pub mod rules;
 
 mod file;
@@ -186,6 +187,21 @@ impl Cache {
             self.0.table.store(Arc::new(left));
             entry.clear();
         }
+    }
+
+    /// Removes all answers, because they are from another installation.
+    pub(crate) fn forget_all(&self) {
+        self.0.restored.expire(u64::MAX);
+        self.0.table.load().keys().for_each(|key| self.forget(key));
+    }
+
+    /// Removes the answer of an entry, because the servers know that none of its instances is left.
+    pub(crate) fn discard(&self, entry: &Arc<CacheEntry>) {
+        self.change(entry, || {
+            let before = entry.size();
+            entry.clear();
+            entry.size() as isize - before as isize
+        });
     }
 
     /// Stores an answer in an entry.

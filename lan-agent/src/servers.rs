@@ -10,9 +10,9 @@
 //!
 //! All functions are pure: the caller provides members, connection states and the current time.
 
+pub mod cluster_memory;
 pub mod coalescer;
 pub mod fallback;
-pub mod first_cluster;
 pub mod leader;
 pub mod link_client;
 pub mod rpc_client;

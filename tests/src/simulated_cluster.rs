@@ -32,7 +32,10 @@ use std::{
 };
 
 use api::{acl::AclSettings, catalog::Text, failover_policy::FailoverPolicy, rpc::SendFuture};
-use lan_agent::{pool::LanPool, servers::rpc_client::RpcClient};
+use lan_agent::{
+    pool::LanPool,
+    servers::{cluster_memory::ClusterMemory, rpc_client::RpcClient},
+};
 use parking_lot::Mutex;
 use raft::{
     Raft, RaftRole,
@@ -129,6 +132,8 @@ struct SimulatedNode {
     is_retired: bool,
     /// The directory with a `peers.json`, until the server has removed that.
     recovery: Option<Arc<TempDir>>,
+    /// What a client agent remembers of another installation.
+    memory: Option<ClusterMemory>,
     running: Option<RunningNode>,
 }
 
@@ -401,6 +406,7 @@ impl SimulatedCluster {
             settings: self.settings,
             acl: self.acl.clone(),
             recovery: node.recovery.clone(),
+            memory: node.memory.clone(),
             wall_time,
             seed: self.rng.random(),
         };
@@ -489,6 +495,7 @@ impl SimulatedNode {
             rebuilds: 0,
             is_retired: false,
             recovery: None,
+            memory: None,
             running: None,
         }
     }

@@ -10,7 +10,7 @@
 //! sessions/       sessions, their TTL, the order of attempts to lock
 //! keyring/        gossip keys
 //! snapshots/      save and restore
-//! rebuild/        the progress of a cluster that replaces a lost one
+//! rebuild/        the global records of a cluster that replaces a lost one
 //! raft_transport  Raft messages over the link
 //! id              the ID of the cluster
 //! leader_loss     logs why there is no leader

@@ -1,13 +1,14 @@
 //! What all features need: the datacenter, the time, Raft, and ways to send a request.
 //!
 //! ```text
-//! access     the one place that checks tokens
-//! actions    the record of who acted
-//! forward    requests to the leader, to other servers and to other datacenters
-//! primary    which datacenter is the primary, and writes that belong there
-//! rebuild    whether this cluster replaces an earlier one, and what it cannot answer yet
-//! retry      why a request is repeated, and what is known about earlier attempts
-//! stretched  the datacenters whose servers have sites
+//! access       the one place that checks tokens
+//! actions      the record of who acted
+//! empty_state  what a rebuilt datacenter must not answer
+//! forward      requests to the leader, to other servers and to other datacenters
+//! primary      which datacenter is the primary, and writes that belong there
+//! rebuild      whether this cluster replaces an earlier one
+//! retry        why a request is repeated, and what is known about earlier attempts
+//! stretched    the datacenters whose servers have sites
 //! ```
 //!
 //! Features depend on a [`Context`], never on the dispatcher. Their tasks send requests that need a route
@@ -15,6 +16,7 @@
 
 pub mod access;
 pub mod actions;
+pub(crate) mod empty_state;
 pub(crate) mod forward;
 pub mod primary;
 pub mod rebuild;

@@ -197,7 +197,6 @@ impl Dispatcher {
 
     /// Answers a request by its deadline, within its trace span.
     pub async fn call(&self, request: RpcRequest, origin: Origin) -> Result<Answer, RpcError> {
-        self.context.notice_rebuild(&request);
         self.limiter.admit(&request, Instant::now())?;
         let remote = request.dc.as_ref().filter(|dc| **dc != self.context.home);
         let remote = remote.filter(|_| origin == Origin::Agent);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use lan_agent::servers::{
-    first_cluster::FirstClusterClient,
+    cluster_memory::ClusterMemory,
     link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller},
 };
 use server::dispatch::request_rates::{LimitedRpcClient, RequestLimiter};
@@ -28,7 +28,10 @@ pub(super) fn start(
     let (link, listener) = bind_link(config.addresses.link.bind, &environment, me, keys)?;
     tasks.push(Box::pin(listener.serve(Arc::new(ClientLinkService))));
     let puller = Arc::new(LinkStatePuller::new(link.clone()));
-    let (pool, run) = bind_pool(config, &environment, me, data_dir, puller)?;
+    let memory = ClusterMemory::open(me.dc.clone(), data_dir.map(DataDir::path));
+    let mut member = me.clone();
+    member.tags.extend(memory.tag());
+    let (pool, run) = bind_pool(config, &environment, &member, data_dir, puller)?;
     tasks.push(Box::pin(run));
     tasks.push(Box::pin(keys.clone().watch()));
     tasks.extend(renewal.map(|renewal| -> BackgroundTask { Box::pin(renewal.run(pool.clone())) }));
@@ -37,19 +40,11 @@ pub(super) fn start(
         me.dc.clone(),
         link.clone(),
         pool.clone(),
-        Some(fallback_servers.clone()),
+        memory.with_fallback_servers(fallback_servers.clone()),
         environment.seed,
     );
     tasks.push(Box::pin(run));
-    tasks.push(Box::pin(fallback_servers.clone().run(rpc_client.clone(), pool.clone())));
-    let (rpc_client, run) = FirstClusterClient::open(
-        rpc_client,
-        me.dc.clone(),
-        pool.clone(),
-        Some(fallback_servers),
-        data_dir.map(DataDir::path),
-    );
-    tasks.push(Box::pin(run));
+    tasks.push(Box::pin(fallback_servers.run(rpc_client.clone(), pool.clone())));
     let gossip_keys = gossip_keys::task(config, me, (&link, &pool), None, &environment)?;
     tasks.push(Box::pin(gossip_keys));
     let joiner = PoolJoiner::new((config.join.clone(), pool.clone()), None, &environment.join);

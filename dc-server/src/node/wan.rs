@@ -6,11 +6,14 @@ use anyhow::Context;
 use certs::{identity::Identity, verify::AcceptPolicy};
 use lan_agent::{
     pool::LanPool,
-    servers::{fallback::FallbackServers, link_client::ClientLinkService},
+    servers::{
+        cluster_memory::FALLBACK_SERVERS_FILE, fallback::FallbackServers,
+        link_client::ClientLinkService,
+    },
 };
 use raft::Raft;
 use server::{
-    cluster::{id::ClusterId, rebuild::task::RebuildTask},
+    cluster::{id::ClusterId, rebuild::RebuildTask},
     context::primary::{PRIMARY_TAG, PromotionRequest},
     dispatch::server_agent::ServerAgent,
     failover::{
@@ -116,7 +119,7 @@ pub(super) fn fallback_servers(
             format!("cannot bind {addr} (UDP) for connections to other datacenters")
         })?;
     tasks.push(Box::pin(listener.serve(Arc::new(ClientLinkService))));
-    let file = data_dir.as_ref().map(|dir| dir.path().join("refuges.json"));
+    let file = data_dir.as_ref().map(|dir| dir.path().join(FALLBACK_SERVERS_FILE));
     Ok(FallbackServers::open(me.dc.clone(), endpoint, file))
 }
 
@@ -192,7 +195,7 @@ pub(super) fn tasks(
     }
 
     let joins_wan = !config.join_wan.is_empty();
-    let rebuild = RebuildTask { context: context.clone(), client: client.clone(), joins_wan };
+    let rebuild = RebuildTask { context: context.clone(), joins_wan };
     tasks.push(Box::pin(rebuild.run()));
 
     let bootstrap = config.config_entries.clone();

@@ -73,7 +73,7 @@ impl GossipKeys {
     }
 
     /// Replaces the keys if `index` is that of the last change. Otherwise another change came first,
-    /// and nothing happens. The first change must not replace the primary key.
+    /// and nothing happens. The primary key of the first change counts as configured.
     pub fn replace(
         &mut self,
         at: u64,

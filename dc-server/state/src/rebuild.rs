@@ -2,23 +2,21 @@
 //!
 //! ```text
 //! global records   Unknown ──▶ Copied from another datacenter, or Lost if none has them
-//! agents           Registering ──two minutes──▶ Overdue ──▶ Registered
-//!                       └─────────────────────────────────────▲
 //! the rest         missing ──▶ restored from a snapshot, or accepted as lost
-//! gossip key       Unchanged ──▶ Reverted ──▶ Accepted
 //! ```
 //!
 //! Each part only moves forward, and a cluster is rebuilt at most once. So a repeated or late step changes nothing.
 
-use api::rpc::rebuild::ClusterSize;
+use api::rpc::rebuild::{EarlierCluster, LostRecords};
 use serde::{Deserialize, Serialize};
 
 use crate::{ReplicatedState, restore::RestoreScope};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildRecord {
-    /// `None` unless the cluster is known to replace another one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// `None` unless the cluster is known to replace another one. Stored under a name of its own, because 0.6.0 demands
+    /// further fields in `rebuild`.
+    #[serde(rename = "lacks", alias = "rebuild", default, skip_serializing_if = "Option::is_none")]
     rebuild: Option<Rebuild>,
     /// The widest restore so far. A restore can come before the evidence of the rebuild.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -28,12 +26,10 @@ pub struct RebuildRecord {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebuild {
     /// The most that anyone has reported about the earlier cluster.
-    pub earlier: ClusterSize,
+    pub earlier: EarlierCluster,
     pub global_records: GlobalRecords,
-    pub agents: AgentProgress,
-    /// Whether the keys, prepared queries and local tokens are neither restored nor accepted as lost.
+    /// Whether the datacenter was neither restored nor accepted as empty.
     pub awaits_restore: bool,
-    pub gossip_key: GossipKeyState,
 }
 
 /// Configuration entries and global ACL records.
@@ -48,36 +44,17 @@ pub enum GlobalRecords {
     Copied,
 }
 
-/// Whether the agents that kept running have registered their services again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum AgentProgress {
-    /// Any lookup may lack instances.
-    Registering,
-    /// The missing agents need a repair. Cached answers are now too old to be better than incomplete ones.
-    Overdue,
-    Registered,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum GossipKeyState {
-    Unchanged,
-    /// Agents have given up keys that an operator had installed, for the key in the configuration of the new servers.
-    Reverted,
-    Accepted,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RebuildStep {
-    Begin(ClusterSize),
+    Begin(EarlierCluster),
     GlobalRecords(GlobalRecords),
-    Agents(AgentProgress),
-    RevertGossipKey,
-    AcceptGossipKey,
     /// Declares that the present state is complete.
     AcceptEmptyState,
+    /// This step and the next two have no effect. Logs of 0.6.0 contain them.
+    Agents(String),
+    RevertGossipKey,
+    AcceptGossipKey,
 }
 
 impl ReplicatedState {
@@ -87,7 +64,7 @@ impl ReplicatedState {
     }
 
     /// Returns what this cluster would lack if it learned of its rebuild now.
-    pub fn new_rebuild(&self, earlier: ClusterSize) -> Rebuild {
+    pub fn new_rebuild(&self, earlier: EarlierCluster) -> Rebuild {
         self.rebuild.begin(earlier)
     }
 }
@@ -115,37 +92,35 @@ impl RebuildRecord {
         self.rebuild = self.rebuild.map(|rebuild| rebuild.restored(scope));
     }
 
-    fn begin(&self, earlier: ClusterSize) -> Rebuild {
-        let empty = Rebuild {
-            earlier,
-            global_records: GlobalRecords::Unknown,
-            agents: AgentProgress::Registering,
-            awaits_restore: true,
-            gossip_key: GossipKeyState::Unchanged,
-        };
+    fn begin(&self, earlier: EarlierCluster) -> Rebuild {
+        let empty =
+            Rebuild { earlier, global_records: GlobalRecords::Unknown, awaits_restore: true };
         self.restored.map_or(empty, |scope| empty.restored(scope))
     }
 }
 
 impl Rebuild {
+    /// Returns the records that only the backup has; `None` after a restore, or if the empty state was accepted.
+    pub fn lost_records(self) -> Option<LostRecords> {
+        self.awaits_restore.then_some(match self.global_records {
+            GlobalRecords::Unknown | GlobalRecords::Lost => LostRecords::All,
+            GlobalRecords::Copied => LostRecords::Local,
+        })
+    }
+
     fn after(mut self, step: RebuildStep) -> Self {
         match step {
-            RebuildStep::Begin(earlier) => self.earlier = self.earlier.merge(earlier),
+            RebuildStep::Begin(earlier) => self.earlier.is_federated |= earlier.is_federated,
             RebuildStep::GlobalRecords(records) => {
                 self.global_records = self.global_records.max(records);
             }
-            RebuildStep::Agents(progress) => self.agents = self.agents.max(progress),
-            RebuildStep::RevertGossipKey => {
-                self.gossip_key = self.gossip_key.max(GossipKeyState::Reverted);
-            }
-            // An operator cannot accept what has not been reported yet.
-            RebuildStep::AcceptGossipKey if self.gossip_key == GossipKeyState::Unchanged => {}
-            RebuildStep::AcceptGossipKey => self.gossip_key = GossipKeyState::Accepted,
             RebuildStep::AcceptEmptyState => {
                 self.awaits_restore = false;
-                self.agents = AgentProgress::Registered;
                 self.global_records = self.global_records.max(GlobalRecords::Lost);
             }
+            RebuildStep::Agents(_)
+            | RebuildStep::RevertGossipKey
+            | RebuildStep::AcceptGossipKey => {}
         }
         self
     }
@@ -161,9 +136,17 @@ impl Rebuild {
 
 #[cfg(test)]
 mod tests {
+    use primitives::msgpack;
+    use serde::de::DeserializeOwned;
+    use serde_json::{Value, json};
+
     use super::*;
 
-    const BEGIN: RebuildStep = RebuildStep::Begin(ClusterSize { is_federated: true, clients: 2 });
+    const BEGIN: RebuildStep = RebuildStep::Begin(EarlierCluster { is_federated: true });
+
+    fn decode<T: DeserializeOwned>(stored: &Value) -> T {
+        msgpack::decode(&msgpack::encode(stored).unwrap()).unwrap()
+    }
 
     #[test]
     fn a_late_report_does_not_reopen_an_accepted_rebuild() {
@@ -172,7 +155,6 @@ mod tests {
         assert!(record.advance(BEGIN) && record.advance(RebuildStep::AcceptEmptyState));
 
         assert!(!record.advance(BEGIN));
-        assert!(!record.advance(RebuildStep::Agents(AgentProgress::Overdue)));
     }
 
     #[test]
@@ -193,16 +175,27 @@ mod tests {
     }
 
     #[test]
-    fn accepting_the_empty_state_or_too_early_does_not_hide_a_reverted_gossip_key() {
-        let mut record = RebuildRecord::default();
+    fn a_rebuild_that_0_6_0_has_stored_continues() {
+        let earlier = json!({ "f": true, "c": 2 });
+        let mut replayed = RebuildRecord::default();
         for step in [
-            BEGIN,
-            RebuildStep::AcceptGossipKey,
-            RebuildStep::RevertGossipKey,
-            RebuildStep::AcceptEmptyState,
+            json!({ "begin": earlier }),
+            json!({ "global_records": "copied" }),
+            json!({ "agents": "overdue" }),
+            json!("revert_gossip_key"),
+            json!("accept_gossip_key"),
         ] {
-            record.advance(step);
+            replayed.advance(decode(&step));
         }
-        assert_eq!(record.rebuild.unwrap().gossip_key, GossipKeyState::Reverted);
+        assert_eq!(replayed.rebuild.unwrap().lost_records(), Some(LostRecords::Local));
+
+        let in_snapshot = json!({ "rebuild": {
+            "earlier": earlier,
+            "global_records": "copied",
+            "agents": "overdue",
+            "awaits_restore": true,
+            "gossip_key": "accepted",
+        }});
+        assert_eq!(decode::<RebuildRecord>(&in_snapshot), replayed);
     }
 }

@@ -5,7 +5,8 @@ use api::{acl::UNCHECKED_TOKEN, error_text};
 const FORBIDDEN: u16 = 403;
 
 /// The parts of error messages that identify a failure. A message may contain several, so the first match counts.
-const TEXTS: [(&str, Failure); 9] = [
+const TEXTS: [(&str, Failure); 10] = [
+    (error_text::REBUILT, Failure::Rebuilt),
     (UNCHECKED_TOKEN, Failure::UncheckedToken),
     (error_text::UNREPLICATED_TOKENS, Failure::UnreplicatedTokens),
     (error_text::REBUILT_WITHOUT_TOKENS, Failure::RebuiltWithoutTokens),
@@ -43,6 +44,8 @@ pub enum Failure {
     UnreplicatedTokens,
     /// The servers replace a lost cluster, and have not reached a datacenter that has the tokens.
     RebuiltWithoutTokens,
+    /// The servers replace a lost cluster, and lack the requested record or the token of the request.
+    Rebuilt,
     /// The token of the request does not exist, or has expired.
     UnknownToken,
     /// The token, policy or role that the request asks for does not exist.

@@ -62,7 +62,7 @@ pub struct TimelineSource {
 #[serde(default, rename_all = "PascalCase")]
 pub struct ServerWarning {
     /// certificate-expires, certificate-rejected, disk-low, stalled-server, replication-fails, no-mirrors, rebuilt,
-    /// gossip-key-reverted or tokens-merged.
+    /// agents-from-other-cluster or tokens-merged.
     pub kind: OpenEnum<WarningKind>,
     pub text: String,
 }
@@ -83,8 +83,8 @@ pub enum WarningKind {
     NoMirrors,
     /// The datacenter was rebuilt, and has been neither restored nor accepted as empty.
     Rebuilt,
-    /// Rebuilt servers have made the agents use a gossip key that may have been removed.
-    GossipKeyReverted,
+    /// Client agents have known another cluster with the name of the datacenter, but they are too few to prove a rebuild.
+    AgentsFromOtherCluster,
     /// Tokens from another cluster have become valid in the federation.
     TokensMerged,
 }

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use topology::Datacenter;
 
-use crate::error_text::{NO_LEADER, UNKNOWN_TOKEN};
+use crate::{
+    error_text::{NO_LEADER, REBUILT, UNKNOWN_TOKEN},
+    rpc::rebuild::LostRecords,
+};
 
 pub(crate) const OUTCOME_UNKNOWN: &str =
     "No cluster leader any more: the write was sent and may have been applied";
@@ -50,6 +53,12 @@ pub enum RpcError {
         /// The cause and its duration.
         reason: String,
     },
+    /// 500: the answer would say that something does not exist, although only a backup can know that.
+    #[error(
+        "{dc} {REBUILT}. Restore it with 'causeway snapshot restore -datacenter={dc} FILE', or go on without \
+         the lost data with 'causeway operator accept -datacenter={dc} empty-state'"
+    )]
+    Rebuilt { dc: Datacenter, lost: LostRecords },
     /// 500: the datacenter that received the write is not the primary. Either it or the sender may
     /// not know of a promotion yet.
     #[error("{0}")]
@@ -84,6 +93,7 @@ impl RpcError {
             | RpcError::NoLeader
             | RpcError::NoPath { .. }
             | RpcError::NoServer { .. }
+            | RpcError::Rebuilt { .. }
             | RpcError::NotPrimary(_)
             | RpcError::Disconnected(_) => true,
             RpcError::OutcomeUnknown | RpcError::Deadline(_) | RpcError::Failed(_) => false,

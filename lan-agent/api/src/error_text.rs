@@ -21,6 +21,9 @@ pub const UNREPLICATED_TOKENS: &str = "has not received the tokens of the primar
 pub const REBUILT_WITHOUT_TOKENS: &str =
     "was rebuilt, and has not copied the tokens from another datacenter yet";
 
+/// Follows the name of a datacenter that has lost its data. Only Causeway sends this.
+pub const REBUILT: &str = "was rebuilt, and only its backup can answer this request";
+
 /// Follows the name or ID of a record.
 pub const ALREADY_EXISTS: &str = "already exists";
 

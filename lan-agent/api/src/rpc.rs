@@ -193,7 +193,7 @@ pub struct AnswerMeta {
     /// `X-Causeway-Unconfirmed`: failover has found no confirmed instance, and answers with the last known ones.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub unconfirmed: bool,
-    /// The datacenter was rebuilt, and its catalog may lack instances whose agents have yet to register again.
+    /// The datacenter was rebuilt and not restored yet, so its catalog may lack instances.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub partial: bool,
     /// `X-Causeway-Datacenters`: one entry for each datacenter of a union lookup; otherwise empty.

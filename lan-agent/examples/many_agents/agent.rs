@@ -17,6 +17,7 @@ use lan_agent::{
         gossip_keys::{KeyUpdater, KeyUpdaterConfig, KeysInUse},
     },
     servers::{
+        cluster_memory::ClusterMemory,
         fallback::FallbackServers,
         link_client::{ClientLinkService, LinkRpcClient},
     },
@@ -75,7 +76,9 @@ impl AgentStart {
         let seed = self.seed;
         let link = self.link()?;
         let pool = self.pool(&link, gossip)?;
-        let (client, run) = LinkRpcClient::new(dc.clone(), link.clone(), pool.clone(), None, seed);
+        let memory = ClusterMemory::open(dc.clone(), None);
+        let (client, run) =
+            LinkRpcClient::new(dc.clone(), link.clone(), pool.clone(), memory, seed);
         tokio::spawn(run);
         // It only asks for the list, which is empty without other datacenters.
         let fallback_servers = FallbackServers::open(dc.clone(), link.clone(), None);

@@ -269,7 +269,8 @@ async fn send(
                     state.rejected.forget(&change.subject);
                 });
             }
-            Err(RpcError::Denied(reason)) => {
+            Err(error) if is_token_refused(&error) => {
+                let reason = error.to_string();
                 let now = Instant::now();
                 if agent.local.with(|state| state.rejected.record(&change, &reason, now)) {
                     let record = &change.subject;
@@ -294,7 +295,8 @@ async fn compare(agent: &Agent, denied: &mut Option<String>) -> Result<(), RpcEr
     };
     let (services, checks) = match found.await {
         Ok(found) => found,
-        Err(RpcError::Denied(reason)) => {
+        Err(error) if is_token_refused(&error) => {
+            let reason = error.to_string();
             if denied.as_ref() != Some(&reason) {
                 warn!(reason, "the agent may not read its registrations; check its token");
             }
@@ -311,6 +313,11 @@ async fn compare(agent: &Agent, denied: &mut Option<String>) -> Result<(), RpcEr
     agent.local.inherit_results(known.as_ref(), &checks);
     agent.local.with(|state| sync::compare(state, known.as_ref(), &checks));
     Ok(())
+}
+
+/// Rebuilt servers accept all requests of a sync, unless they have lost the token.
+fn is_token_refused(error: &RpcError) -> bool {
+    matches!(error, RpcError::Denied(_) | RpcError::Rebuilt { .. })
 }
 
 async fn lookup(agent: &Agent, subject: LookupSubject) -> Result<Answer, RpcError> {

@@ -15,13 +15,15 @@
 //!
 //! "Servers" includes the fallback servers while the local ones are unreachable: only they know about
 //! later failures and drains. In the background, `cache_tasks` refreshes the cache, and `mesh_rules` keeps
-//! older rules of the service mesh out of it. `rebuilt_servers` does the same for partial answers after a rebuild.
+//! older rules of the service mesh out of it. `rebuilt_servers` fills the gaps in answers after a rebuild, and
+//! `other_cluster` empties the cache of an agent that has moved.
 
 mod cache_tasks;
 mod cached;
 mod disconnected;
 mod known_failures;
 mod mesh_rules;
+mod other_cluster;
 mod rebuilt_servers;
 mod server_calls;
 mod sources;

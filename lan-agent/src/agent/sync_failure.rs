@@ -49,7 +49,9 @@ impl SyncHealth {
             RpcError::NoLeader | RpcError::OutcomeUnknown => Self::Unknown,
             RpcError::Disconnected(reason) => Self::disconnected(reason),
             RpcError::Deadline(_) => Self::Failing(SyncFailureCause::Unreachable),
-            RpcError::Denied(_) => Self::Failing(SyncFailureCause::Denied),
+            RpcError::Denied(_) | RpcError::Rebuilt { .. } => {
+                Self::Failing(SyncFailureCause::Denied)
+            }
             RpcError::Bad(_)
             | RpcError::TooLarge(_)
             | RpcError::Busy(_)

@@ -47,6 +47,8 @@ pub struct CacheEntry {
     /// Incremented when the answer changes.
     changes: watch::Sender<u64>,
     pruned: ArcSwapOption<PrunedAnswer>,
+    /// Only while the datacenter waits for its restore: the answer from before its rebuild, and when that was current.
+    pub(crate) before_rebuild: ArcSwapOption<(Answer, u64)>,
     pub(crate) evicted: CancellationToken,
     /// Whether the entry differs from the cache file.
     pub(super) unsaved: AtomicBool,
@@ -76,6 +78,7 @@ impl CacheEntry {
             is_token_known: AtomicBool::new(false),
             changes: watch::Sender::new(0),
             pruned: ArcSwapOption::empty(),
+            before_rebuild: ArcSwapOption::empty(),
             evicted: CancellationToken::new(),
             unsaved: AtomicBool::new(true),
         }
@@ -189,6 +192,9 @@ impl CacheEntry {
     /// Replaces the answer. Returns the change in size in bytes.
     pub(super) fn replace(&self, answer: &Answer, now_ms: u64) -> isize {
         let before = self.answer.load_full();
+        if !answer.meta.partial && self.before_rebuild.load().is_some() {
+            self.before_rebuild.store(None);
+        }
         // Servers without a leader report how old their state is.
         let contact_ms = duration::millis(answer.meta.last_contact);
         self.confirmed_ms.fetch_max(now_ms.saturating_sub(contact_ms), Relaxed);
@@ -263,5 +269,8 @@ impl CacheEntry {
 }
 
 fn is_same_answer(one: &Answer, other: &Answer) -> bool {
-    one.meta.index == other.meta.index && one.outcome == other.outcome && one.body == other.body
+    one.meta.index == other.meta.index
+        && one.meta.partial == other.meta.partial
+        && one.outcome == other.outcome
+        && one.body == other.body
 }

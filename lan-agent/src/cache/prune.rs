@@ -18,14 +18,11 @@ use api::{
 use bytes::Bytes;
 use imbl::OrdMap;
 use primitives::msgpack;
-use serde_json::{Value, value::RawValue};
+use serde_json::Value;
 use topology::{MemberStatus, PoolMember};
 
-use super::CachedRead;
+use super::{CachedRead, rows};
 use crate::local::state::NodeState;
-
-/// JSON pointers to the node name and the service ID in an instance with its checks.
-const HEALTH_LOCATION: [&str; 2] = ["/Node/Node", "/Service/ID"];
 
 /// Failed nodes and services known to this agent.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -62,7 +59,7 @@ impl KnownFailures {
         self.nodes.is_empty() && self.critical.is_empty()
     }
 
-    fn contains(&self, node: &str, service: &str) -> bool {
+    pub(crate) fn contains(&self, node: &str, service: &str) -> bool {
         let node = node.to_lowercase();
         // Critical checks of the node concern all its services.
         let is_critical = || self.critical.contains_key("") || self.critical.contains_key(service);
@@ -73,25 +70,12 @@ impl KnownFailures {
 /// Returns an answer without known failures. Bodies that cannot be decoded stay unchanged.
 pub fn prune_answer(answer: &Answer, read: &CachedRead, known_failures: &KnownFailures) -> Answer {
     let CachedRead::Catalog(lookup) = read else { return answer.clone() };
-    let pruned = match (&lookup.subject, lookup.format) {
-        _ if known_failures.is_empty() => None,
-        (LookupSubject::Health { .. }, AnswerFormat::Json) => {
-            prune_json(&answer.body, HEALTH_LOCATION, known_failures)
-        }
-        (LookupSubject::Service(_), AnswerFormat::Json) => {
-            prune_json(&answer.body, ["/Node", "/ServiceID"], known_failures)
-        }
-        (LookupSubject::Health { .. } | LookupSubject::Service(_), AnswerFormat::Records) => {
-            prune_records(&answer.body, known_failures)
-        }
-        (LookupSubject::Query(_), AnswerFormat::Records) => {
-            prune_query_result(&answer.body, known_failures)
-        }
-        (LookupSubject::Query(_), AnswerFormat::Json) => {
-            prune_query_json(&answer.body, known_failures)
-        }
-        _ => None,
-    };
+    if known_failures.is_empty() {
+        return answer.clone();
+    }
+    let keep = &mut |node: &str, service: &str| !known_failures.contains(node, service);
+    let pruned = rows::retain(&answer.body, lookup, keep)
+        .map(|body| without_own_serf_health(&body, &known_failures.me).unwrap_or(body));
 
     let body = pruned.unwrap_or_else(|| answer.body.clone());
     Answer { body, ..answer.clone() }
@@ -132,63 +116,20 @@ pub fn has_removed_all(answer: &Answer, pruned: &Answer, read: &CachedRead) -> b
     all_critical == Some(true)
 }
 
-/// Removes rows from a JSON list and copies the others unchanged. `location` has the JSON pointers to
-/// the node name and the service ID in a row.
-fn prune_json(body: &[u8], location: [&str; 2], known_failures: &KnownFailures) -> Option<Bytes> {
-    let rows: Vec<&RawValue> = serde_json::from_slice(body).ok()?;
-    let is_excluded = |row: &&RawValue| {
-        let row: Value = serde_json::from_str(row.get()).unwrap_or_default();
-        match location.map(|pointer| row.pointer(pointer).and_then(Value::as_str)) {
-            [Some(node), Some(service)] => known_failures.contains(node, service),
-            _ => false,
-        }
-    };
-    let remaining: Vec<&str> =
-        rows.iter().filter(|row| !is_excluded(row)).map(|row| row.get()).collect();
-    if remaining.len() == rows.len() {
-        return None;
-    }
-    Some(format!("[{}]", remaining.join(",")).into())
-}
-
-fn prune_records(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
-    let rows: Vec<InstanceWithChecks> = msgpack::decode(body).ok()?;
-    let is_available =
-        |row: &&InstanceWithChecks| !known_failures.contains(&row.node.name, &row.service.id);
-    let mut remaining: Vec<_> = rows.iter().filter(is_available).cloned().collect();
-    if remaining.len() == rows.len() {
-        return None;
-    }
-    for row in remaining.iter_mut().filter(|row| row.node.name.to_lowercase() == known_failures.me)
-    {
+/// Returns `None` unless the body is a list of records, as DNS uses it.
+fn without_own_serf_health(body: &[u8], me: &str) -> Option<Bytes> {
+    let mut rows: Vec<InstanceWithChecks> = msgpack::decode(body).ok()?;
+    for row in rows.iter_mut().filter(|row| row.node.name.to_lowercase() == me) {
         row.checks.retain(|check| *check.id != *SERF_HEALTH);
     }
-    Some(msgpack::encode(&remaining).expect("decoded rows can be encoded again").into())
-}
-
-fn prune_query_json(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
-    let mut result: Value = serde_json::from_slice(body).ok()?;
-    let nodes = result.get_mut("Nodes")?;
-    let pruned = prune_json(nodes.to_string().as_bytes(), HEALTH_LOCATION, known_failures)?;
-    *nodes = serde_json::from_slice(&pruned).ok()?;
-    Some(result.to_string().into())
-}
-
-fn prune_query_result(body: &[u8], known_failures: &KnownFailures) -> Option<Bytes> {
-    let mut result: PreparedQueryResult = msgpack::decode(body).ok()?;
-    let count = result.instances.len();
-    result.instances.retain(|row| !known_failures.contains(&row.node.name, &row.service.id));
-    if result.instances.len() == count {
-        return None;
-    }
-    Some(msgpack::encode(&result).expect("a decoded result can be encoded again").into())
+    Some(msgpack::encode(&rows).ok()?.into())
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use api::catalog::{CatalogNode, HealthCheck};
+    use api::catalog::{CatalogLookup, CatalogNode, HealthCheck};
 
     use super::*;
 
@@ -208,8 +149,9 @@ mod tests {
         let nodes = ["other".to_owned()].into();
         let me = "me".to_owned();
         let known = KnownFailures { nodes, me, ..KnownFailures::default() };
-        let pruned = prune_records(&msgpack::encode(&rows).unwrap(), &known).unwrap();
-        let pruned: Vec<InstanceWithChecks> = msgpack::decode(&pruned).unwrap();
+        let read = CatalogLookup::records(LookupSubject::Service("web".into())).into();
+        let pruned = prune_answer(&Answer::plain(msgpack::encode(&rows).unwrap()), &read, &known);
+        let pruned: Vec<InstanceWithChecks> = msgpack::decode(&pruned.body).unwrap();
         assert_eq!(pruned, [InstanceWithChecks { checks: Vec::new(), ..rows[0].clone() }]);
     }
 }

@@ -355,6 +355,7 @@ fn error_reply(context: &AnswerContext<'_>, error: &RpcError) -> DnsReply {
         // An unknown datacenter is part of a name that does not exist.
         RpcError::NoPath { .. } => context.nxdomain(),
         RpcError::NoServer { .. }
+        | RpcError::Rebuilt { .. }
         | RpcError::NoLeader
         | RpcError::OutcomeUnknown
         | RpcError::NotPrimary(_)

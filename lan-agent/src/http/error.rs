@@ -68,6 +68,7 @@ impl From<RpcError> for RequestError {
             | RpcError::OutcomeUnknown
             | RpcError::NoPath { .. }
             | RpcError::NoServer { .. }
+            | RpcError::Rebuilt { .. }
             | RpcError::NotPrimary(_)
             | RpcError::Disconnected(_)
             | RpcError::Deadline(_)

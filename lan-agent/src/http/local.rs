@@ -178,7 +178,16 @@ pub(super) async fn leave(cx: RequestContext) -> ApiResult {
     // The leave completes even if the client disconnects.
     let agent = cx.agent.clone();
     let force = cx.query.is_true("force");
-    tokio::spawn(async move { agent.leave(force).await }).await??;
+    let leaving = async move {
+        // Unlike a restart, this may begin a move to another installation.
+        if let Some(memory) = agent.rpc_client.memory()
+            && agent.rpc_client.current_status().is_connected()
+        {
+            memory.forget_first().await;
+        }
+        agent.leave(force).await
+    };
+    tokio::spawn(leaving).await??;
     Ok(ApiReply::empty())
 }
 

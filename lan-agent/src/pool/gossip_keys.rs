@@ -20,10 +20,13 @@ use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Dur
 
 use api::{
     catalog::Text,
-    rpc::{acl::Confidential, keyring::IndexedKeys},
+    rpc::{
+        acl::Confidential,
+        keyring::{IndexedKeys, KeyOffer},
+        rebuild::ClusterFingerprint,
+    },
 };
 use arc_swap::ArcSwap;
-use bytes::Bytes;
 use certs::verify::ExpectedPeer;
 use futures::{FutureExt, future::join_all};
 use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
@@ -49,17 +52,13 @@ use crate::{
     sockets::address::{AddressList, resolve},
 };
 
-/// Link request kind: the keys of the datacenter, as [`IndexedKeys`]. Has no body. Servers that do not
-/// know the valid keys yet reject it.
+/// Link request kind: the keys of the datacenter, as [`IndexedKeys`]. The body is a [`KeyOffer`], which rebuilt
+/// servers may adopt. Servers that do not know the valid keys yet reject it.
 pub const GOSSIP_KEYS: RequestKind = RequestKind(4);
 
 /// Member tag with the index of the keys that a node uses. 0 on a node without keys. Absent on other nodes
 /// before the first change, and on agents that cannot change their keys while they run.
 const INDEX_TAG: &str = "gossip_keys";
-
-/// Member tag of a client agent that has given up changed keys for an earlier one, as after a rebuild of its servers. An
-/// operator may have removed that key.
-const REVERTED_TAG: &str = "gossip_keys_reverted";
 
 /// Interval for comparing the keys of this node with those of the servers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -128,10 +127,6 @@ pub fn awaits_first_key(node: &MemberProfile) -> bool {
 pub(super) fn is_switching(members: &[PoolMember]) -> bool {
     let alive = || members.iter().filter(|member| member.is_alive()).map(|member| &member.profile);
     alive().any(awaits_first_key) && alive().all(|node| node.tags.contains_key(INDEX_TAG))
-}
-
-pub fn has_reverted_keys(node: &MemberProfile) -> bool {
-    node.tags.contains_key(REVERTED_TAG)
 }
 
 /// What the task needs.
@@ -341,13 +336,7 @@ impl KeyUpdater {
     async fn announce(&self) {
         let index = self.selection.current.index;
         let index = (index > 0 || !self.has_keys()).then(|| index.to_string());
-        // A server has no room for a further tag.
-        let is_reverted = self.selection.is_reverted && self.config.cluster.is_none();
-        let tags = vec![
-            (INDEX_TAG, index),
-            (CLUSTER_TAG, self.cluster.clone()),
-            (REVERTED_TAG, is_reverted.then(|| "1".to_owned())),
-        ];
+        let tags = vec![(INDEX_TAG, index), (CLUSTER_TAG, self.cluster.clone())];
         let _stopped = self.config.pool.set_tags(tags).await;
     }
 
@@ -387,7 +376,12 @@ impl KeyUpdater {
             targets.sort_by_key(|server| !link.is_connected(server));
             targets.truncate(1);
         }
-        let questions = targets.iter().take(SERVERS_ASKED).map(|server| ask_server(link, server));
+        let members = self.config.pool.members();
+        let me = members.iter().find(|member| member.profile.name == self.config.me.name);
+        let first_cluster = me.and_then(|me| ClusterFingerprint::first_known_by(&me.profile));
+        let own = &KeyOffer { keys: self.selection.current.clone(), first_cluster };
+        let questions =
+            targets.iter().take(SERVERS_ASKED).map(|server| ask_server(link, server, own));
         let answers = join_all(questions).await.into_iter();
         let log = |error: &String| debug!(%error, "a server returned no gossip keys");
         answers.filter_map(|answer| answer.inspect_err(log).ok()).collect()
@@ -484,9 +478,14 @@ fn known_server(member: &PoolMember) -> Option<KnownServer> {
     Some(KnownServer { name: member.profile.name.clone(), link })
 }
 
-async fn ask_server(link: &LinkEndpoint, server: &LinkTarget) -> Result<IndexedKeys, String> {
+async fn ask_server(
+    link: &LinkEndpoint,
+    server: &LinkTarget,
+    own: &KeyOffer,
+) -> Result<IndexedKeys, String> {
     let deadline = Instant::now() + ASK_TIMEOUT;
-    let request = LinkRequest { kind: GOSSIP_KEYS, deadline, body: Bytes::new() };
+    let body = msgpack::encode(own).map_err(|error| error.to_string())?.into();
+    let request = LinkRequest { kind: GOSSIP_KEYS, deadline, body };
     let reply = link.call(server, request).await.map_err(|error| error.to_string())?;
     msgpack::decode(&reply.body).map_err(|error| error.to_string())
 }

@@ -98,6 +98,13 @@ impl FallbackServers {
         !self.servers.load().is_empty()
     }
 
+    /// Forgets the servers, which belong to another installation.
+    pub(crate) async fn clear(&self) {
+        self.servers.store(Arc::default());
+        // A failure is logged.
+        let _ = self.file.save_bytes(None).await;
+    }
+
     /// Returns whether fallback servers can answer a request: only stale reads, and leaf certificates.
     pub fn can_answer(request: &RpcRequest) -> bool {
         request.consistency == Consistency::Stale

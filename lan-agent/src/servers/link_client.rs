@@ -41,6 +41,7 @@ use transport::{
 };
 
 use super::{
+    cluster_memory::ClusterMemory,
     fallback::FallbackServers,
     rpc_client::{RpcClient, ServerControl},
     server_status::{self, PROBE_AFTER, Reachability, SEARCH_TIMEOUT, SILENT_AFTER, ServerStatus},
@@ -100,7 +101,7 @@ struct LinkRpcClientInner {
     disconnected: Notify,
     /// Notifies requests that were sent directly to the leader that another server should be called.
     leader_changed: Notify,
-    fallback_servers: Option<FallbackServers>,
+    memory: ClusterMemory,
 }
 
 impl LinkRpcClient {
@@ -110,7 +111,7 @@ impl LinkRpcClient {
         dc: Datacenter,
         endpoint: LinkEndpoint,
         pool: LanPool,
-        fallback_servers: Option<FallbackServers>,
+        memory: ClusterMemory,
         seed: u64,
     ) -> (LinkRpcClient, impl Future<Output = ()> + Send + use<>) {
         let servers = Mutex::new(ServerSelector::new(seed));
@@ -127,14 +128,18 @@ impl LinkRpcClient {
             server_status: status,
             disconnected: Notify::new(),
             leader_changed: Notify::new(),
-            fallback_servers,
+            memory,
         };
         let client = LinkRpcClient(Arc::new(shared));
         let watching = client.clone();
         let run = async move {
+            let inner = &watching.0;
+            let follow_pool = async {
+                tokio::join!(inner.memory.learn_first(&inner.pool), inner.watch_servers())
+            };
             tokio::select! {
                 biased;
-                () = watching.0.watch_servers() => {}
+                ((), ()) = follow_pool => {}
                 () = log_changes(watching.server_status()) => {}
             }
         };
@@ -146,6 +151,7 @@ impl RpcClient for LinkRpcClient {
     fn call(&self, request: RpcRequest) -> SendFuture<Result<Answer, RpcError>> {
         let shared = self.0.clone();
         let span = request.trace_id.span();
+        let request = RpcRequest { known_cluster: shared.memory.known_cluster(), ..request };
         Box::pin(async move { shared.call_or_fall_back(&request).await }.instrument(span))
     }
 
@@ -165,6 +171,10 @@ impl RpcClient for LinkRpcClient {
     fn server(&self) -> Option<&dyn ServerControl> {
         None
     }
+
+    fn memory(&self) -> Option<&ClusterMemory> {
+        Some(&self.0.memory)
+    }
 }
 
 impl LinkRpcClientInner {
@@ -175,7 +185,7 @@ impl LinkRpcClientInner {
             let mut status = self.server_status.subscribe();
             let answered = self.call_until_answered(request).await;
             let (Err(RpcError::Disconnected(_)), Some(fallback_servers)) =
-                (&answered, &self.fallback_servers)
+                (&answered, &self.memory.fallback_servers)
             else {
                 return answered;
             };

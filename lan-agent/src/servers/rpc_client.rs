@@ -10,7 +10,7 @@ use api::{
 use tokio::sync::watch;
 use topology::PoolMember;
 
-use super::server_status::ServerStatus;
+use super::{cluster_memory::ClusterMemory, server_status::ServerStatus};
 
 /// Handles requests: a server through its own dispatch, a client agent through a link to a server.
 pub trait RpcClient: Send + Sync + 'static {
@@ -31,6 +31,11 @@ pub trait RpcClient: Send + Sync + 'static {
 
     /// Returns the functions that only servers have; `None` on a client agent.
     fn server(&self) -> Option<&dyn ServerControl>;
+
+    /// Returns what a client agent remembers of its clusters; `None` on a server.
+    fn memory(&self) -> Option<&ClusterMemory> {
+        None
+    }
 }
 
 /// Tells whether a read would still get the same answer, without reading.

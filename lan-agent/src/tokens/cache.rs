@@ -16,7 +16,7 @@ use api::{
     acl::{
         AclSettings, Authorizer, DefaultPolicy, DownPolicy, Secret, TokenInfo, TokenPermissions,
     },
-    rpc::RpcError,
+    rpc::{RpcError, rebuild::LostRecords},
 };
 use arc_swap::ArcSwap;
 use host::metrics::count_overflow;
@@ -161,8 +161,17 @@ impl TokenCache {
                 self.known.rcu(|all| all.without(secret));
                 Err(error)
             }
+            // Rebuilt servers cannot tell a lost local token from a revoked global one.
+            Err(RpcError::Rebuilt { lost: LostRecords::Local, .. }) if self.is_global(secret) => {
+                self.known.rcu(|all| all.without(secret));
+                Err(RpcError::token_not_found())
+            }
             Err(error) => Err(error),
         }
+    }
+
+    fn is_global(&self, secret: &Secret) -> bool {
+        self.known.load().get(secret).is_some_and(|cached| !cached.authorizer.token().is_local)
     }
 
     /// Applies the policy for the time without servers.

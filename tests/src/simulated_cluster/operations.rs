@@ -49,6 +49,16 @@ impl SimulatedCluster {
         self.nodes[number].disk = disk;
     }
 
+    /// Gives a client agent the data directory of a running one in another cluster, from its next start on.
+    ///
+    /// # Panics
+    ///
+    /// If `source` is no running client agent.
+    pub fn move_agent(&mut self, number: usize, other: &Self, source: usize) {
+        let client = other.client(source).expect("the node runs");
+        self.nodes[number].memory = Some(client.memory().expect("a client agent").clone());
+    }
+
     /// Crashes two nodes, and starts each at the address of the other one.
     pub fn swap_addresses(&mut self, one: usize, other: usize) {
         self.crash(one);

@@ -16,7 +16,7 @@ use lan_agent::{
         gossip_keys::{KeyUpdater, KeyUpdaterConfig, KeysInUse, ServerCluster, selection},
     },
     servers::{
-        first_cluster::FirstClusterClient,
+        cluster_memory::ClusterMemory,
         link_client::{ClientLinkService, LinkRpcClient, LinkStatePuller},
     },
 };
@@ -37,7 +37,7 @@ use server::{
         id::{self, ClusterId},
         keyring::{KeySetting, RaftCluster},
         raft_transport::RaftLinkTransport,
-        rebuild::task::RebuildTask,
+        rebuild::RebuildTask,
         sessions::task,
         task::{LeaderConfig, LeaderTasks},
     },
@@ -116,6 +116,7 @@ pub(super) struct NodeStart {
     pub credentials: Arc<Credentials>,
     pub network: SimulatedNetwork,
     pub disk: MemoryDisk,
+    pub memory: Option<ClusterMemory>,
     /// LAN addresses of the datacenter's servers.
     pub join: Vec<String>,
     /// WAN addresses of all servers.
@@ -246,9 +247,8 @@ impl NodeStart {
         let dispatch = &server.dispatch;
         let seed = self.seed;
         let parts = || (dispatch.context.clone(), Arc::new(server.clone()));
-        let (context, client) = parts();
         let joins_wan = server.federation.is_some();
-        tokio::spawn(RebuildTask { context, client, joins_wan }.run());
+        tokio::spawn(RebuildTask { context: dispatch.context.clone(), joins_wan }.run());
 
         let Some(federation) = server.federation.clone() else { return };
         tokio::spawn(FailoverRecorder::new(failover, server.raft.clone()).run());
@@ -308,16 +308,15 @@ impl NodeStart {
     }
 
     /// Assembles and starts a client agent.
-    pub(super) fn client(self) -> (FirstClusterClient<LinkRpcClient>, LanPool) {
+    pub(super) fn client(mut self) -> (LinkRpcClient, LanPool) {
+        let dc = self.me.dc.clone();
+        let memory = self.memory.take().unwrap_or_else(|| ClusterMemory::open(dc, None));
+        self.me.tags.extend(memory.tag());
         let (link, listener) = self.link();
         tokio::spawn(listener.serve(Arc::new(ClientLinkService)));
         let pool = self.pool(&link);
         self.update_gossip_keys(&link, &pool, KeysInUse::new(self.initial_keys()), None);
-        let (client, run) =
-            LinkRpcClient::new(self.me.dc.clone(), link, pool.clone(), None, self.seed);
-        tokio::spawn(run);
-        let client =
-            spawned(FirstClusterClient::open(client, self.me.dc, pool.clone(), None, None));
+        let client = spawned(LinkRpcClient::new(self.me.dc, link, pool.clone(), memory, self.seed));
         (client, pool)
     }
 

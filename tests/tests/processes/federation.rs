@@ -9,6 +9,7 @@ mod forwarded_answers;
 mod gateways;
 mod joining_tokens;
 mod mirrors;
+mod moved_agents;
 mod multi_datacenter_lookups;
 mod name_conflicts;
 mod primary_features;

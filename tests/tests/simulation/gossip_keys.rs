@@ -11,15 +11,17 @@ use std::{
     time::Duration,
 };
 
-use api::rpc::{
-    Operation,
-    acl::Confidential,
-    keyring::{KeyringRequest, PoolKeys},
+use api::{
+    catalog::Text,
+    rpc::{
+        Operation,
+        acl::Confidential,
+        keyring::{KeyringRequest, PoolKeys},
+    },
 };
 use bytes::Bytes;
 use lan_agent::pool::gossip_keys::announced_index;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use state::rebuild::GossipKeyState;
 use tests::{
     fault_schedule::ActiveFaults, rpc_store::rpc_request, simulated_cluster::SimulatedCluster,
 };
@@ -108,6 +110,26 @@ impl Rotation {
         self.cluster.crash(node);
     }
 
+    /// Changes the key without `keyring`, in a datacenter that has stored none.
+    fn restart_all_with(&mut self, key: &str, offline: usize) {
+        (0..offline).for_each(|node| self.crash(node));
+        self.cluster.gossip_key = Some(key.into());
+        (0..offline).for_each(|node| self.cluster.start(node));
+        self.wait_for_return(0..offline);
+        self.keep_running(STEP_MAX / 4);
+    }
+
+    /// Returns the keys that the leader has stored.
+    fn stored_keys(&self) -> Vec<Text> {
+        let state = self.cluster.leader().and_then(|leader| self.cluster.state(leader));
+        state.map(|state| state.gossip_keys().shared().keys.0).unwrap_or_default()
+    }
+
+    fn keep_running(&mut self, time: Duration) {
+        let end = self.cluster.now() + time;
+        self.run_until("the members stay alive", |it| it.cluster.now() >= end);
+    }
+
     /// Sends a request to a node until it succeeds.
     fn request(&mut self, node: usize, request: KeyringRequest) -> Bytes {
         let answer = Arc::new(OnceLock::new());
@@ -188,22 +210,46 @@ fn rotation_loses_no_member() {
 }
 
 #[test]
-fn rebuilt_servers_learn_that_they_have_brought_a_removed_key_back() {
-    for seed in seeds::of(1..2) {
+fn rebuilt_servers_adopt_the_key_of_their_agents_instead_of_a_removed_one() {
+    for seed in seeds::of(1..3) {
         let key = |key: &str| Confidential(key.into());
-        let mut rotation = Rotation::start(seed, SERVERS + AGENTS - 1);
-        rotation.request(0, KeyringRequest::Install(key(NEW_KEY)));
-        rotation.request(0, KeyringRequest::Use(key(NEW_KEY)));
-        rotation.request(0, KeyringRequest::Remove(key(OLD_KEY)));
+        let late = SERVERS + AGENTS - 1;
+        let mut rotation = Rotation::start(seed, late);
+        if seed % 2 == 0 {
+            rotation.request(0, KeyringRequest::Install(key(NEW_KEY)));
+            rotation.request(0, KeyringRequest::Use(key(NEW_KEY)));
+            rotation.request(0, KeyringRequest::Remove(key(OLD_KEY)));
+        } else {
+            rotation.restart_all_with(NEW_KEY, late);
+        }
 
-        let mut cluster = rotation.cluster;
-        // Its requests show the new servers that they replace a cluster.
-        let _agent = cluster.start_agent(SERVERS, Default::default());
-        (0..SERVERS).for_each(|server| cluster.rebuild(server));
-        (0..SERVERS).for_each(|server| cluster.start(server));
-        cluster.run_until(2 * STEP_MAX, "the servers know of the reverted key", |cluster| {
-            let rebuild = cluster.state(0).and_then(|state| state.rebuild());
-            rebuild.is_some_and(|rebuild| rebuild.gossip_key == GossipKeyState::Reverted)
-        });
+        // The configuration of the new servers and of a new agent is outdated.
+        rotation.cluster.gossip_key = Some(OLD_KEY.into());
+        rotation.cluster.clock_error_max = 1;
+        rotation.settled = (SERVERS..late).collect();
+        (0..SERVERS).for_each(|server| rotation.cluster.rebuild(server));
+        (0..SERVERS).chain([late]).for_each(|node| rotation.cluster.start(node));
+        rotation.run_until("the servers have chosen", |it| !it.stored_keys().is_empty());
+        assert_eq!(rotation.stored_keys(), [NEW_KEY.into()]);
+        rotation.wait_for_return(0..=late);
+    }
+}
+
+#[test]
+fn a_single_agent_does_not_change_the_key_of_a_new_cluster() {
+    for seed in seeds::of(1..2) {
+        let moved = SERVERS + AGENTS - 1;
+        let mut other = Rotation::start(seed + 1, moved);
+        other.keep_running(STEP_MAX / 4);
+        let mut rotation = Rotation::plan(seed);
+        rotation.cluster.gossip_key = Some(OLD_KEY.into());
+        rotation.cluster.clock_error_max = 1;
+        rotation.launch(moved);
+
+        rotation.cluster.move_agent(moved, &other.cluster, SERVERS);
+        rotation.cluster.gossip_key = Some(NEW_KEY.into());
+        rotation.cluster.start(moved);
+        rotation.wait_for_return([moved]);
+        assert_eq!(rotation.stored_keys(), []);
     }
 }

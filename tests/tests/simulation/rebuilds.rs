@@ -1,14 +1,18 @@
 //! Each kind of datacenter is rebuilt, with and without a backup, the primary and the WAN, while its client agents keep running.
 //!
-//! Callers are never told that an instance of these agents does not exist, a revoked token stays revoked, and nobody can
-//! bootstrap the ACLs again.
+//! The seed draws when an instance fails, and when an agent from another installation joins. Callers are never told that an instance,
+//! a key or a token does not exist, and never get an instance that the servers know to have failed. No lock gets a second holder, no backup
+//! is taken of the empty state, a revoked token stays revoked, and nobody can bootstrap the ACLs again.
+
+mod callers;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use api::{
     acl::{ANONYMOUS_ACCESSOR, AclSettings, DefaultPolicy, Secret},
+    catalog::CheckStatus,
     definition,
-    rpc::{Answer, Operation, RpcRequest},
+    rpc::{Answer, Operation, RpcRequest, rebuild::InstanceState},
     token_name::TokenName,
 };
 use bytes::Bytes;
@@ -16,19 +20,25 @@ use client::{AgentConnection, ApiRequest};
 use hyper::Method;
 use lan_agent::{Agent, agent::ClientFailover, http::in_process, local::state::DefinitionSource};
 use parking_lot::Mutex;
-use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
+use rand::{
+    RngExt, SeedableRng,
+    rngs::SmallRng,
+    seq::{IndexedRandom, SliceRandom},
+};
 use serde_json::{Value, json};
 use tests::{
     rpc_store::rpc_request,
-    simulated_cluster::{SimulatedCluster, snapshots},
+    simulated_cluster::{NodeWorkload, SimulatedCluster, snapshots},
 };
-use tokio::time::sleep;
 use uuid::Uuid;
 use web_ui::summary::SummaryReader;
+
+use self::callers::{Caller, Expectation, Facts};
 
 const ROOT: &str = "11111111-1111-4111-8111-111111111111";
 const REVOKED: &str = "22222222-2222-4222-8222-222222222222";
 const REVOKED_ACCESSOR: &str = "33333333-3333-4333-8333-333333333333";
+const LOCAL: &str = "44444444-4444-4444-8444-444444444444";
 
 /// The servers and the client agents of dc1 and dc2. dc3 only has a server.
 const SERVERS: [&[usize]; 2] = [&[0, 1, 2], &[5]];
@@ -38,8 +48,10 @@ const THIRD_SERVER: usize = 6;
 const TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLING_TIME: Duration = Duration::from_secs(20);
 
-/// Longer than the servers wait for agents that do not register.
 const LONG_OUTAGE: Duration = Duration::from_secs(140);
+
+/// How often the facts are updated. A failure counts as known to the servers after two such steps.
+const STEP: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -68,24 +80,35 @@ enum Step {
     ConnectClient(usize),
 }
 
-/// What a caller must get each time.
-#[derive(Debug, Clone, Copy)]
-enum Expectation {
-    /// Both instances, from the servers or from the cache.
-    AllInstances,
-    /// At least one instance, or an error of the servers.
-    NeverAbsent,
-    Refused,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Healthy,
+    /// No server runs.
+    Lost,
+    /// Some servers run, and some client agents reach them.
+    Rebuilding,
+    Registered,
+    Recovered,
 }
+
+const PHASES: [Phase; 5] =
+    [Phase::Healthy, Phase::Lost, Phase::Rebuilding, Phase::Registered, Phase::Recovered];
 
 struct Story {
     cluster: SimulatedCluster,
     kind: Kind,
     /// The index of the rebuilt datacenter.
     dc: usize,
-    /// At the first client agent of the rebuilt datacenter.
-    agent: Arc<Agent>,
-    violations: Arc<Mutex<Vec<String>>>,
+    /// The client agents of that datacenter. The callers use the first one, and the instance of the second one fails.
+    agents: [Arc<Agent>; 2],
+    /// A client agent from another installation.
+    stranger: usize,
+    instance_fails: Phase,
+    stranger_joins: Phase,
+    lost_at: Option<Duration>,
+    /// For how many steps the servers have known of the failed instance.
+    failure_steps: u32,
+    facts: Arc<Mutex<Facts>>,
     rng: SmallRng,
 }
 
@@ -119,9 +142,11 @@ fn rebuild_with_each_recovery(seed: u64, kind: Kind, outages: &[Outage]) {
             let mut story = Story::start(kind, rng.random());
             let backup = story.write_records();
             story.start_callers();
+            story.begin(Phase::Healthy);
+            story.expect_no_rebuild();
             story.rebuild(*outage);
             story.recover(recovery, backup);
-            assert_eq!(*story.violations.lock(), [""; 0]);
+            assert_eq!(story.facts.lock().violations, [""; 0]);
         }
     }
 }
@@ -129,8 +154,7 @@ fn rebuild_with_each_recovery(seed: u64, kind: Kind, outages: &[Outage]) {
 impl Story {
     /// Starts the datacenters. Each client agent of the one that will be rebuilt has an instance of `web`.
     fn start(kind: Kind, seed: u64) -> Self {
-        let idle = Arc::new(|_, _, _, _| Box::pin(std::future::pending()) as _);
-        let mut cluster = SimulatedCluster::new(super::credentials(), 3, 2, seed, idle);
+        let mut cluster = SimulatedCluster::new(super::credentials(), 3, 2, seed, idle());
         cluster.clock_error_max = 1;
         // A single datacenter has no copy of its tokens.
         if kind != Kind::Single {
@@ -141,18 +165,84 @@ impl Story {
         if kind == Kind::Secondary {
             assert_eq!([2, 2].map(|dc| cluster.add_client(dc)), CLIENTS[1]);
         }
-        (0..cluster.len()).for_each(|node| cluster.start(node));
+        let dc = usize::from(kind == Kind::Secondary);
+        let stranger = cluster.add_client([1, 2][dc]);
+        cluster.move_agent(stranger, &other_installation(seed), 1);
+        (0..stranger).for_each(|node| cluster.start(node));
         cluster.run(SETTLING_TIME);
 
-        let dc = usize::from(kind == Kind::Secondary);
-        let [agent, _] = CLIENTS[dc].map(|node| {
+        let agents = CLIENTS[dc].map(|node| {
             let agent = cluster.start_agent(node, Default::default());
-            let names = ["web".to_owned(), format!("only-at-{node}")];
-            cluster.enter(node, || register(&agent, &names));
+            cluster.enter(node, || register(&agent, node));
             agent
         });
-        let rng = SmallRng::seed_from_u64(seed);
-        Self { cluster, kind, dc, agent, violations: Arc::default(), rng }
+        let healthy = Vec::from_iter(agents.iter().map(|agent| agent.config.me.name.to_string()));
+        let facts = Arc::new(Mutex::new(Facts { healthy, ..Facts::default() }));
+
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let [instance_fails, stranger_joins] = [(); 2].map(|()| *PHASES.choose(&mut rng).unwrap());
+        println!("the instance fails: {instance_fails:?}, the stranger joins: {stranger_joins:?}");
+        Self {
+            cluster,
+            kind,
+            dc,
+            agents,
+            stranger,
+            instance_fails,
+            stranger_joins,
+            lost_at: None,
+            failure_steps: 0,
+            facts,
+            rng,
+        }
+    }
+
+    /// Lets the events happen that were drawn for a phase.
+    fn begin(&mut self, phase: Phase) {
+        if phase == self.instance_fails {
+            self.facts.lock().healthy.pop();
+            let check = "service:web".into();
+            let fail = || self.agents[1].local.report(&check, CheckStatus::Critical, "").unwrap();
+            self.cluster.enter(CLIENTS[self.dc][1], fail);
+        }
+        if phase == self.stranger_joins {
+            self.cluster.start(self.stranger);
+            self.run(STEP);
+            let agent = self.cluster.start_agent(self.stranger, Default::default());
+            self.cluster.enter(self.stranger, || set_tokens(&agent));
+        }
+    }
+
+    /// Runs the cluster, and updates the facts.
+    fn run(&mut self, time: Duration) {
+        for _ in 0..time.as_secs() {
+            self.cluster.run(STEP);
+            let is_known = self.states_of(1).iter().all(|state| *state == InstanceState::Critical);
+            let is_connected = self.agents[0].rpc_client.current_status().is_connected();
+            self.failure_steps = if is_known && is_connected { self.failure_steps + 1 } else { 0 };
+
+            let mut facts = self.facts.lock();
+            facts.since_loss = self.lost_at.map(|at| self.cluster.now() - at);
+            if self.failure_steps > 2 {
+                facts.known_failure = Some(self.agents[1].config.me.name.to_string());
+            }
+        }
+    }
+
+    /// Returns what each running server knows about the instance of `web` at a client agent.
+    fn states_of(&self, client: usize) -> Vec<InstanceState> {
+        let node = self.agents[client].config.me.name.as_str().into();
+        let states = SERVERS[self.dc].iter().filter_map(|server| self.cluster.state(*server));
+        states.map(|state| state.catalog().instance_state(&node, &"web".into())).collect()
+    }
+
+    fn expect_no_rebuild(&mut self) {
+        self.run(SETTLING_TIME);
+        assert_eq!(self.leader_state().rebuild(), None);
+        if self.kind != Kind::Single {
+            let title = format!("Agents in dc{} come from another cluster", self.dc + 1);
+            assert_eq!(self.has_problem(&title), self.stranger_joins == Phase::Healthy);
+        }
     }
 
     /// Returns a backup, in which the revoked token is still valid.
@@ -167,7 +257,9 @@ impl Story {
             self.write(Method::PUT, &anonymous, json!({ "Policies": [{ "Name": "read" }] }));
             let token = json!({ "AccessorID": REVOKED_ACCESSOR, "SecretID": REVOKED });
             self.write(Method::PUT, "/v1/acl/token", token);
+            self.write(Method::PUT, "/v1/acl/token", json!({ "SecretID": LOCAL, "Local": true }));
         }
+        self.write(Method::PUT, "/v1/kv/config/db", json!("blue"));
         self.write(
             Method::POST,
             "/v1/query",
@@ -180,67 +272,67 @@ impl Story {
             self.write(Method::DELETE, &format!("/v1/acl/token/{REVOKED_ACCESSOR}"), Value::Null);
             self.cluster.run(SETTLING_TIME / 4);
         }
+
+        let node = CLIENTS[self.dc][0];
+        let mut holder = self.connect(node, &self.agents[0]);
+        let fence = self.cluster.complete(node, async move { callers::acquire(&mut holder).await });
+        self.facts.lock().fence = fence.flatten().unwrap();
         backup
     }
 
     fn start_callers(&mut self) {
-        use Expectation::{AllInstances, NeverAbsent, Refused};
+        use Expectation::{
+            HealthyInstances, NeverAbsent, NeverCreated, NeverUnknown, NoEmptyBackup, Refused,
+        };
         let [first, second] = CLIENTS[self.dc];
-        let other_service = format!("/v1/health/service/only-at-{second}");
+        let caller = |method, path: &str, query: &[_], expectation| Caller {
+            method,
+            path: path.to_owned(),
+            query: query.to_vec(),
+            expectation,
+        };
+        let get =
+            |path: &str, query: &[_], expectation| caller(Method::GET, path, query, expectation);
+        let (root, stale, passing) = (("token", ROOT), ("stale", ""), ("passing", ""));
+        let other_service = &format!("/v1/health/service/only-at-{second}");
         let mut local = vec![
-            (Method::GET, "/v1/health/service/web".to_owned(), ("stale", ""), AllInstances),
-            (Method::GET, "/v1/query/q/execute".to_owned(), ("stale", ""), AllInstances),
-            (Method::GET, other_service.clone(), ("consistent", ""), NeverAbsent),
+            get("/v1/health/service/web", &[stale, passing], HealthyInstances),
+            get("/v1/query/q/execute", &[stale], HealthyInstances),
+            get(other_service, &[("consistent", "")], NeverAbsent),
+            get("/v1/kv/config/db", &[root, ("index", "1"), ("wait", "3s")], NeverAbsent),
+            get("/v1/kv/config/", &[root, stale, ("recurse", "")], NeverAbsent),
+            caller(Method::PUT, "/v1/kv/config/db", &[root, ("cas", "0")], NeverCreated),
+            get("/v1/snapshot", &[root], NoEmptyBackup),
         ];
 
         if self.kind != Kind::Single {
-            local.push((Method::GET, "/v1/acl/token/self".to_owned(), ("token", REVOKED), Refused));
-            local.push((Method::PUT, "/v1/acl/bootstrap".to_owned(), ("token", ""), Refused));
+            local.push(get("/v1/acl/token/self", &[("token", REVOKED)], Refused));
+            local.push(get("/v1/acl/token/self", &[("token", LOCAL)], NeverUnknown));
+            local.push(caller(Method::PUT, "/v1/acl/bootstrap", &[], Refused));
             let remote = self.cluster.lookup_agent(THIRD_SERVER, "caller", ClientFailover::Lookups);
             let dc = ("dc", ["dc1", "dc2"][self.dc]);
-            self.start_caller(THIRD_SERVER, &remote, (Method::GET, other_service, dc, NeverAbsent));
+            for query in [&[dc][..], &[dc, stale]] {
+                self.start_caller(THIRD_SERVER, &remote, get(other_service, query, NeverAbsent));
+            }
         }
         for call in local {
-            self.start_caller(first, &self.agent, call);
+            self.start_caller(first, &self.agents[0], call);
         }
-        self.cluster.run(SETTLING_TIME / 4);
+        let contender = self.connect(first, &self.agents[0]);
+        self.cluster.spawn(first, callers::contend(contender, self.facts.clone()));
+        self.run(SETTLING_TIME / 4);
     }
 
-    fn start_caller(
-        &self,
-        node: usize,
-        agent: &Arc<Agent>,
-        (method, path, parameter, expectation): (
-            Method,
-            String,
-            (&'static str, &'static str),
-            Expectation,
-        ),
-    ) {
-        let mut connection = self.connect(node, agent);
-        let violations = self.violations.clone();
-        self.cluster.spawn(node, async move {
-            loop {
-                let query = &[parameter];
-                let request =
-                    ApiRequest { method: method.clone(), path: &path, query, body: Bytes::new() };
-                let answer = connection.send(request, 3 * TIMEOUT).await.unwrap();
-                let status = answer.status.as_u16();
-                let body = &answer.body;
-                if !expectation.is_met(status, body) {
-                    let text = String::from_utf8_lossy(&body[..body.len().min(300)]);
-                    violations.lock().push(format!("{path} {parameter:?}: {status} {text}"));
-                    return;
-                }
-                sleep(Duration::from_millis(500)).await;
-            }
-        });
+    fn start_caller(&self, node: usize, agent: &Arc<Agent>, caller: Caller) {
+        self.cluster.spawn(node, caller.run(self.connect(node, agent), self.facts.clone()));
     }
 
     /// Starts the new servers and lets the client agents reach them, in any order. Ends the outage much later.
     fn rebuild(&mut self, outage: Outage) {
         let servers = self.hosts(SERVERS[self.dc]);
         SERVERS[self.dc].iter().for_each(|server| self.cluster.rebuild(*server));
+        self.lost_at = Some(self.cluster.now());
+        self.begin(Phase::Lost);
         self.cluster.network.links().cut(&servers, &self.hosts(&CLIENTS[self.dc]));
         match outage {
             Outage::None => {}
@@ -254,8 +346,13 @@ impl Story {
         let starts = SERVERS[self.dc].iter().copied().map(Step::StartServer);
         let mut steps = Vec::from_iter(starts.chain(CLIENTS[self.dc].map(Step::ConnectClient)));
         steps.shuffle(&mut self.rng);
-        for step in steps {
-            self.cluster.run(Duration::from_secs(self.rng.random_range(0..15)));
+        let halfway = self.rng.random_range(1..steps.len());
+        for (number, step) in steps.into_iter().enumerate() {
+            if number == halfway {
+                self.begin(Phase::Rebuilding);
+            }
+            let pause = Duration::from_secs(self.rng.random_range(0..15));
+            self.run(pause);
             match step {
                 Step::StartServer(server) => self.cluster.start(server),
                 Step::ConnectClient(client) => {
@@ -265,15 +362,22 @@ impl Story {
         }
 
         if outage == Outage::Wan {
-            self.cluster.run(LONG_OUTAGE);
+            self.run(LONG_OUTAGE);
             self.cluster.network.links().heal_all();
         }
-        // Without any step of the operator, the datacenter knows again that a service does not exist.
-        let end = self.cluster.now() + LONG_OUTAGE + SETTLING_TIME;
-        while self.send(Method::GET, "/v1/health/service/none", Value::Null) != (200, "[]".into()) {
+        let end = self.cluster.now() + LONG_OUTAGE;
+        let is_late = |state: &_| matches!(state, InstanceState::Unknown | InstanceState::Absent);
+        while [0, 1].into_iter().flat_map(|client| self.states_of(client)).any(|it| is_late(&it)) {
             assert!(self.cluster.now() < end, "{:?}", self.leader_state().rebuild());
-            self.cluster.run(Duration::from_secs(2));
+            self.run(STEP);
         }
+        self.begin(Phase::Registered);
+        self.run(SETTLING_TIME);
+
+        // Only the backup can know of an instance without an agent.
+        let (status, text) = self.send(Method::GET, "/v1/health/service/none", Value::Null);
+        assert_eq!(status, 500);
+        assert!(text.contains("snapshot restore") && text.contains("operator accept"), "{text}");
         if outage == Outage::Primary {
             SERVERS[0].iter().for_each(|server| self.cluster.start(*server));
         }
@@ -281,6 +385,7 @@ impl Story {
 
     fn recover(&mut self, recovery: Recovery, backup: Bytes) {
         assert!(self.warns_of_rebuild());
+        self.facts.lock().is_recovering = true;
         match recovery {
             Recovery::Restore => {
                 let id = Uuid::from_u128(self.rng.random());
@@ -289,11 +394,16 @@ impl Story {
             Recovery::Accept => {
                 let query = json!({ "Name": "q", "Service": { "Service": "web" } });
                 self.write(Method::POST, "/v1/query", query);
+                self.write(Method::PUT, "/v1/kv/config/db", json!("green"));
                 self.write(Method::PUT, "/v1/operator/accept/empty-state", Value::Null);
             }
         }
-        self.cluster.run(SETTLING_TIME);
+        self.begin(Phase::Recovered);
+        self.run(SETTLING_TIME);
         assert!(!self.warns_of_rebuild());
+        assert!(self.facts.lock().known_failure.is_some());
+        let unknown = self.send(Method::GET, "/v1/health/service/none", Value::Null);
+        assert_eq!(unknown, (200, "[]".into()));
         assert_eq!(self.leader_state().primary().merged_tokens(), []);
     }
 
@@ -302,12 +412,15 @@ impl Story {
         if self.kind == Kind::Single {
             return self.leader_state().rebuild().is_some_and(|rebuild| rebuild.awaits_restore);
         }
+        self.has_problem(&format!("dc{} was rebuilt, and has not been restored", self.dc + 1))
+    }
+
+    fn has_problem(&mut self, title: &str) -> bool {
         let agent = self.cluster.lookup_agent(THIRD_SERVER, "operator", ClientFailover::Lookups);
         agent.config.tokens.set(TokenName::Default, Secret::new(ROOT)).unwrap();
         let reader = SummaryReader::new(self.connect(THIRD_SERVER, &agent));
         let summary = self.cluster.complete(THIRD_SERVER, async move { reader.read().await });
-        let title = format!("dc{} was rebuilt, and has not been restored", self.dc + 1);
-        summary.unwrap().unwrap().problems.iter().any(|problem| problem.title == title)
+        summary.unwrap().unwrap().problems.iter().any(|problem| problem.title.starts_with(title))
     }
 
     fn leader_state(&self) -> state::ReplicatedState {
@@ -331,7 +444,7 @@ impl Story {
     /// Sends a request with the management token to the first client agent.
     fn send(&mut self, method: Method, path: &str, body: Value) -> (u16, String) {
         let node = CLIENTS[self.dc][0];
-        let mut connection = self.connect(node, &self.agent);
+        let mut connection = self.connect(node, &self.agents[0]);
         let path = path.to_owned();
         let body = if body.is_null() { Bytes::new() } else { body.to_string().into() };
         let send = async move {
@@ -354,24 +467,29 @@ impl Story {
     }
 }
 
-impl Expectation {
-    fn is_met(self, status: u16, body: &[u8]) -> bool {
-        let answer: Value = serde_json::from_slice(body).unwrap_or_default();
-        let instances = answer.get("Nodes").unwrap_or(&answer).as_array().map_or(0, Vec::len);
-        match self {
-            Self::AllInstances => status == 200 && instances == 2,
-            Self::NeverAbsent => status == 500 || (status == 200 && instances > 0),
-            Self::Refused => status != 200,
-        }
-    }
+fn idle() -> NodeWorkload {
+    Arc::new(|_, _, _, _| Box::pin(std::future::pending()) as _)
 }
 
-fn register(agent: &Agent, services: &[String]) {
+/// Returns a running cluster with a server and a client agent.
+fn other_installation(seed: u64) -> SimulatedCluster {
+    let mut cluster = SimulatedCluster::new(super::credentials(), 1, 1, !seed, idle());
+    (0..cluster.len()).for_each(|node| cluster.start(node));
+    cluster.run(SETTLING_TIME);
+    cluster
+}
+
+fn set_tokens(agent: &Agent) {
     for name in [TokenName::Agent, TokenName::ConfigFileServiceRegistration] {
         agent.config.tokens.set(name, Secret::new(ROOT)).unwrap();
     }
-    for name in services {
-        let service = definition::service(&json!({ "Name": name })).unwrap();
+}
+
+fn register(agent: &Agent, node: usize) {
+    set_tokens(agent);
+    let web = json!({ "Name": "web", "Check": { "TTL": "24h", "Status": "passing" } });
+    for service in [web, json!({ "Name": format!("only-at-{node}") })] {
+        let service = definition::service(&service).unwrap();
         agent.local.register(service, DefinitionSource::File, false).unwrap();
     }
 }

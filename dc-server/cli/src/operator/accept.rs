@@ -12,9 +12,7 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
     arguments: ArgumentCount::One,
     help: "Ends a warning of \"% status\" for one datacenter. WARNING is one of:\n\n  \
            empty-state     The datacenter was rebuilt, and no snapshot will be restored.\n                  \
-           Lookups no longer wait for its agents. Needs operator:write.\n  \
-           gossip-key      The gossip key of its rebuilt servers was never removed.\n                  \
-           Needs keyring:write.\n  \
+           What it has lost then counts as absent. Needs operator:write.\n  \
            merged-tokens   The tokens from a rebuilt primary were checked. Needs acl:write.\n  \
            joined-records  The datacenter has joined with its own tokens, policies, roles and\n                  \
            configuration entries. Makes them valid in all datacenters.\n                  \

@@ -9,7 +9,9 @@ use std::{
     net::SocketAddr,
 };
 
+use answers::failure::Failure;
 use anyhow::{anyhow, ensure};
+use client::response::ApiResponse;
 use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -78,7 +80,8 @@ impl<'a> AclSync<'a> {
     ) -> anyhow::Result<MachineConnection> {
         let mut server = connector.open(address, &self.management_token)?;
         let response = server.get("/v1/acl/token/self", &[]).await?;
-        if response.status == StatusCode::FORBIDDEN {
+        if response.status == StatusCode::FORBIDDEN || response.failure() == Some(Failure::Rebuilt)
+        {
             let remedy =
                 format!("If the token was replaced, write the new one to {MANAGEMENT_TOKEN_FILE}");
             ensure!(
@@ -108,7 +111,8 @@ impl<'a> AclSync<'a> {
         wanted: &AclRecords,
         secrets: &Secrets,
     ) -> anyhow::Result<Vec<String>> {
-        let existing = read_records(server, "policies", "Name").await?;
+        let response = server.get("/v1/acl/policies", &[]).await;
+        let existing = by_field(response.read_json("cannot list the policies")?, "Name");
         let mut changed = Vec::new();
         for policy in &wanted.policies {
             let name = text(policy, "Name");
@@ -149,7 +153,9 @@ impl<'a> AclSync<'a> {
         wanted: &AclRecords,
         secrets: &Secrets,
     ) -> anyhow::Result<Vec<String>> {
-        let existing = read_records(server, "tokens", "AccessorID").await?;
+        let current = wanted.tokens.iter().map(|token| text(token, "AccessorID").to_owned());
+        let accessors = current.chain(secrets.removed.keys().map(ToString::to_string));
+        let existing = by_field(read_tokens(server, accessors).await?, "AccessorID");
         for (accessor, name) in &secrets.removed {
             if existing.contains_key(&accessor.to_string()) {
                 let path = format!("/v1/acl/token/{accessor}");
@@ -191,15 +197,32 @@ impl<'a> AclSync<'a> {
     }
 }
 
-/// Returns all records of a kind by the value of the field `key`.
-async fn read_records(
+/// Returns the tokens that exist, at least those with these accessor IDs.
+async fn read_tokens(
     server: &mut MachineConnection,
-    kind: &str,
-    key: &str,
-) -> anyhow::Result<BTreeMap<String, Value>> {
-    let response = server.get(&format!("/v1/acl/{kind}"), &[]).await;
-    let records: Vec<Value> = response.read_json(format!("cannot list the {kind}"))?;
-    Ok(records.into_iter().map(|record| (text(&record, key).to_owned(), record)).collect())
+    accessors: impl Iterator<Item = String>,
+) -> anyhow::Result<Vec<Value>> {
+    let needs_backup = |response: &Result<ApiResponse, _>| {
+        response.as_ref().is_ok_and(|response| response.failure() == Some(Failure::Rebuilt))
+    };
+    let response = server.get("/v1/acl/tokens", &[]).await;
+    if !needs_backup(&response) {
+        return response.read_json("cannot list the tokens");
+    }
+
+    // A rebuilt datacenter gives no list, because it has lost its local tokens. But these tokens are global, like the policies that it has listed.
+    let mut tokens = Vec::new();
+    for accessor in accessors {
+        let response = server.get(&format!("/v1/acl/token/{accessor}"), &[]).await;
+        if !needs_backup(&response) {
+            tokens.push(response.read_json(format!("cannot read the token {accessor}"))?);
+        }
+    }
+    Ok(tokens)
+}
+
+fn by_field(records: Vec<Value>, field: &str) -> BTreeMap<String, Value> {
+    records.into_iter().map(|record| (text(&record, field).to_owned(), record)).collect()
 }
 
 /// Further rules that an operator has added do not matter.

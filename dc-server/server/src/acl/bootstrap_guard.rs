@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use api::rpc::RpcRequest;
-use state::rebuild::GlobalRecords;
 use tokio::time::{Instant, sleep};
 
 use crate::{context::Context, replication::recovery::RemoteCopies};
@@ -27,10 +26,9 @@ pub(super) async fn find_obstacle(context: &Context, request: &RpcRequest) -> Op
 
         // Servers that have never had a leader have no tokens.
         let silent = copies.silent().iter().find(|dc| context.announced_cluster_of(dc).is_some());
-        let rebuild = context.rebuild(request.known_cluster);
         let obstacle = match silent {
             Some(dc) => format!("{dc} may have the tokens of this federation, and does not answer"),
-            None if rebuild.is_some_and(|it| it.global_records == GlobalRecords::Unknown) => {
+            None if context.awaits_global_records(request.known_cluster) => {
                 format!(
                     "{} was rebuilt, and has not reached the other datacenters, which may have its tokens",
                     context.home

@@ -70,6 +70,10 @@ impl AclRequests {
         let (index, body) = match query {
             AclQuery::Records(wanted) => {
                 self.require_acl_enabled()?;
+                if wanted.select == AclSelect::Self_ {
+                    let home = &self.context.home;
+                    self.context.authorizer_in(&request.token, home, request.known_cluster)?;
+                }
                 let index = query::acl_index(state.acl(), wanted);
                 let cost = match wanted.select {
                     AclSelect::All(_) => state.acl().size() * LISTING_COST,

@@ -7,6 +7,7 @@
 //! understand, too. The members keep in contact by themselves while they switch to it.
 
 mod change;
+mod offers;
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,26 +16,31 @@ use api::{
     rpc::{
         Answer, RpcError, RpcRequest,
         acl::Confidential,
-        keyring::{IndexedKeys, KeyringRequest, PoolKeys},
+        keyring::{IndexedKeys, KeyOffer, KeyringRequest, PoolKeys},
+        rebuild::ClusterFingerprint,
     },
     wrapped_base64,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use lan_agent::pool::{
-    encryption::is_generated,
+    encryption::{KeyRing, is_generated},
     gossip_keys::{
         KeySource, KeysInUse, ServerCluster, announced_index, awaits_first_key, files::KnownServer,
     },
 };
+use parking_lot::Mutex;
 use raft::{Raft, ReadConsistency};
 use state::{ApplyResult, LogCommand, WriteOp, gossip_keys::GossipKeys};
 use tokio::time::{Instant, sleep, timeout_at};
-use topology::PoolMember;
+use topology::{NodeRole, PoolMember};
 use tracing::{info, warn};
 
-use self::change::{KeyChangeError, nodes_behind, plan};
+use self::{
+    change::{KeyChangeError, nodes_behind, plan},
+    offers::KeyOffers,
+};
 use super::{reconcile::deregister_absent, task::attempt};
-use crate::context::{Context, json, retry::RetryReason};
+use crate::context::{Context, json, rebuild::outweighs, retry::RetryReason};
 
 /// How long a change waits for agents. They load changed keys within seconds.
 const AGENTS_TIMEOUT: Duration = Duration::from_secs(20);
@@ -64,6 +70,7 @@ pub struct Keyring {
     /// The key in the setting `encrypt`, in base64.
     configured: Confidential<Option<Text>>,
     in_use: KeysInUse,
+    offers: Mutex<KeyOffers>,
 }
 
 /// Whether an operator has changed `encrypt` since the last start of a server.
@@ -97,7 +104,7 @@ impl ServerCluster for RaftCluster {
 impl Keyring {
     pub(crate) fn new(context: Arc<Context>, configured: Option<Text>) -> Self {
         let in_use = KeysInUse::new(GossipKeys::configured(configured.clone()).shared());
-        Self { context, configured: Confidential(configured), in_use }
+        Self { context, configured: Confidential(configured), in_use, offers: Mutex::default() }
     }
 
     pub(crate) async fn answer(
@@ -155,6 +162,60 @@ impl Keyring {
         // After a restart, the state has no keys until there is a leader.
         let newest = if stored.index > in_use.index { stored } else { IndexedKeys::clone(&in_use) };
         (newest.index > 0 || raft.leader().is_some()).then_some(newest)
+    }
+
+    /// Tells whether a client agent has other keys from an earlier cluster, while this one still uses its setting `encrypt`. The
+    /// operator may have removed the key in that setting.
+    pub(crate) fn may_adopt(&self, KeyOffer { keys, first_cluster }: &KeyOffer) -> bool {
+        let Some(own) = self.reported_gossip_keys() else { return false };
+        let state = self.context.raft.view().load();
+        let this_cluster = state.cluster().map(ClusterFingerprint::of);
+        let has_known_another = first_cluster.is_some() && *first_cluster != this_cluster;
+
+        let uses_setting = own.index == 0 && !own.keys.is_empty();
+        let is_from_earlier = keys.index > 0 || has_known_another;
+        let is_chosen = !keys.keys.is_empty() && !is_generated(&keys.keys);
+        uses_setting
+            && is_from_earlier
+            && is_chosen
+            && keys.keys != own.keys
+            && KeyRing::parse(&keys.keys).is_ok()
+            && self.context.is_new_cluster(&state)
+    }
+
+    /// Adopts the keys that most client agents use, as the leader. Fails while it still waits for the other agents.
+    pub(crate) async fn consider_offer(
+        &self,
+        agent: &Text,
+        offer: &KeyOffer,
+    ) -> Result<Answer, RetryReason> {
+        let Context { raft, pool, .. } = &*self.context;
+        raft.confirm_leadership(ReadConsistency::Lease).await?;
+        if !self.may_adopt(offer) {
+            return Ok(Answer::plain(""));
+        }
+
+        let Some((keys, agents)) = self.offers.lock().add(agent, &offer.keys, Instant::now())
+        else {
+            let reason = "the servers are asking the client agents for their gossip keys";
+            return Err(RpcError::Busy(reason.to_owned()).into());
+        };
+        let members = pool.members();
+        let with_configured_key = members.iter().filter(|member| {
+            member.is_alive()
+                && member.profile.role == NodeRole::Client
+                && announced_index(&member.profile) == 0
+        });
+        if outweighs(agents, with_configured_key.count(), &raft.view().load()) {
+            let op = WriteOp::SetGossipKeys { keys, index: 0 };
+            if raft.write(LogCommand::new(None, &op)).await? == ApplyResult::Done(true) {
+                info!(
+                    agents,
+                    "adopted the gossip keys that the client agents use, instead of the setting encrypt"
+                );
+            }
+        }
+        Ok(Answer::plain(""))
     }
 
     async fn change_gossip_keys(

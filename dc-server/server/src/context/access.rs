@@ -11,7 +11,7 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use api::{
     acl::{ANONYMOUS_HINT, Access, AclSettings, Authorizer, Permission, Resource, Secret},
-    error_text::{UNKNOWN_TOKEN, UNREPLICATED_TOKENS},
+    error_text::{REBUILT_WITHOUT_TOKENS, UNKNOWN_TOKEN, UNREPLICATED_TOKENS},
     rpc::{
         Answer, AnswerOutcome, Operation, RecordRead, Requirement, RpcError, RpcRequest,
         rebuild::KnownCluster,
@@ -52,12 +52,19 @@ impl Context {
         let found = self.acl.authorizer(secret, dc);
         // The anonymous token always exists, and a local token from a snapshot may lack its policies.
         let is_global = |it: &Arc<Authorizer>| !it.token().is_anonymous() && !it.token().is_local;
-        if self.acl.settings().enabled && !found.as_ref().is_some_and(is_global) {
-            self.require_global_records(known)?;
+        let home = || self.home.clone();
+        if self.acl.settings().enabled
+            && !found.as_ref().is_some_and(is_global)
+            && self.awaits_global_records(known)
+        {
+            let reason = format!("{} {REBUILT_WITHOUT_TOKENS}", self.home);
+            return Err(RpcError::NoServer { dc: home(), reason });
         }
 
         found.ok_or_else(|| {
-            if self.is_unaccepted() {
+            if let Some(lost) = self.lost_records(known) {
+                RpcError::Rebuilt { dc: home(), lost }
+            } else if self.is_unaccepted() {
                 RpcError::Denied(format!("{UNKNOWN_TOKEN}: {}", self.explain_unaccepted()))
             } else if self.raft.ever_contacted() {
                 let replicated = self.require_replicated(ReplicatedRecords::Acl);

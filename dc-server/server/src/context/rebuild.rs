@@ -1,56 +1,58 @@
-//! Whether this cluster replaces an earlier one, and what it must not answer from its empty state.
+//! Decides whether this cluster replaces an earlier one. [`super::empty_state`] has the effect on requests.
 //!
-//! ```text
-//! a request names another cluster ──▶ this request is treated as after a rebuild
-//!                                 └─▶ cluster::rebuild ──▶ Raft ──▶ all requests are
-//! ```
+//! A request is evidence if it names another cluster, while this one is less than a day old:
 //!
-//! What is not known yet is an error. Client agents and mirrors then answer from their caches, as during the outage.
+//! | sender | counts |
+//! | --- | --- |
+//! | another datacenter | always. It forgets a cluster that has left |
+//! | a client agent | if more live client agents have known another cluster than only this one |
+//!
+//! The leader records the rebuild before the request is answered, so it then applies to all requests.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use api::{
-    catalog::{CatalogLookup, LookupSubject},
-    error_text::REBUILT_WITHOUT_TOKENS,
-    rpc::{
-        Answer, AnswerOutcome, RpcError, RpcRequest,
-        rebuild::{ClusterFingerprint, ClusterSize, KnownCluster},
-    },
+use api::rpc::{
+    Operation, RpcError, RpcRequest,
+    rebuild::{ClusterFingerprint, EarlierCluster, KnownCluster},
 };
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
 use primitives::duration::millis;
+use raft::{RaftError, ReadConsistency};
 use state::{
-    ReplicatedState,
-    command::support::REBUILDS_REVISION,
-    rebuild::{AgentProgress, GlobalRecords, Rebuild},
+    LogCommand, ReplicatedState, WriteOp,
+    rebuild::{GlobalRecords, Rebuild, RebuildStep},
 };
-use tokio::sync::Notify;
-use topology::Datacenter;
+use tokio::sync::Semaphore;
+use topology::{Datacenter, MemberStatus, NodeName, PoolMember};
+use tracing::{debug, warn};
 
-use super::{Context, all_servers_know};
+use super::Context;
 
 /// An older cluster ignores evidence of a rebuild: it comes from a machine that has been switched off for a long time.
 const NEW_CLUSTER_AGE_MAX: Duration = Duration::from_hours(24);
 
 /// What this server knows about earlier clusters, in memory.
-#[derive(Default)]
 pub struct ClusterHistory {
     /// The first cluster that this server has known of each remote datacenter.
     remote: ArcSwap<BTreeMap<Datacenter, ClusterFingerprint>>,
-    /// Notified while requests show a rebuild that the state does not have yet.
-    evidence: Notify,
-    /// What these requests have said about the earlier cluster.
-    earlier: Mutex<ClusterSize>,
+    /// Lets one request record the rebuild, although all agents bring the evidence at once.
+    recording: Semaphore,
+}
+
+/// The live client agents, by the first cluster that they have known. Agents that do not announce one are left out.
+#[derive(Default)]
+pub(crate) struct AgentOrigins<'a> {
+    pub(crate) from_other_cluster: Vec<&'a NodeName>,
+    from_this_cluster: usize,
+}
+
+impl Default for ClusterHistory {
+    fn default() -> Self {
+        Self { remote: ArcSwap::default(), recording: Semaphore::new(1) }
+    }
 }
 
 impl ClusterHistory {
-    /// Waits for evidence of a rebuild. Returns what is known about the earlier cluster.
-    pub(crate) async fn wait_for_evidence(&self) -> ClusterSize {
-        self.evidence.notified().await;
-        *self.earlier.lock()
-    }
-
     /// Forgets the datacenters that have left. A later one with the same name is a new installation.
     pub(crate) fn retain(&self, datacenters: &[Datacenter]) {
         if self.remote.load().keys().any(|dc| !datacenters.contains(dc)) {
@@ -63,39 +65,104 @@ impl ClusterHistory {
     }
 }
 
+impl<'a> AgentOrigins<'a> {
+    pub(crate) fn of(members: &'a [PoolMember], state: &ReplicatedState) -> Self {
+        let this_cluster = state.cluster().map(ClusterFingerprint::of);
+        let mut origins = Self::default();
+        for member in members.iter().filter(|member| member.is_alive()) {
+            match ClusterFingerprint::first_known_by(&member.profile) {
+                None => {}
+                first if first == this_cluster => origins.from_this_cluster += 1,
+                Some(_) => origins.from_other_cluster.push(&member.profile.name),
+            }
+        }
+        origins
+    }
+}
+
+/// Tells whether the client agents from another cluster outweigh the client agents of this one. Once this cluster has keys of
+/// its own, its servers count like one of its agents, so that a single stray agent cannot stop a datacenter without others.
+pub(crate) fn outweighs(from_other: usize, from_this: usize, state: &ReplicatedState) -> bool {
+    let is_in_use = state.rebuild().is_none() && !state.kv().is_empty();
+    from_other > from_this + usize::from(is_in_use)
+}
+
 impl Context {
     /// Returns what this cluster still lacks, if the state or the sender of a request shows that it replaces another one.
     pub(crate) fn rebuild(&self, known: Option<KnownCluster>) -> Option<Rebuild> {
         let state = self.raft.view().load();
-        state.rebuild().or_else(|| {
-            let earlier = known.filter(|known| self.is_earlier_cluster(known.id, &state))?;
-            Some(state.new_rebuild(earlier.size))
-        })
+        state.rebuild().or_else(|| Some(state.new_rebuild(self.new_evidence(known, &state)?)))
     }
 
-    /// Lets the leader record a rebuild if a request is evidence of one.
-    pub(crate) fn notice_rebuild(&self, request: &RpcRequest) {
-        let Some(known) = request.known_cluster else { return };
-        let state = self.raft.view().load();
+    pub(crate) fn is_new_cluster(&self, state: &ReplicatedState) -> bool {
+        let created_ms = state.clock().created_ms();
+        created_ms == 0
+            || self.unix_time_ms().saturating_sub(created_ms) < millis(NEW_CLUSTER_AGE_MAX)
+    }
+
+    /// Tells whether a request says something about a rebuild that the state does not have yet.
+    pub(crate) fn brings_evidence(&self, request: &RpcRequest) -> bool {
+        request.known_cluster.is_some()
+            && self.new_evidence(request.known_cluster, &self.raft.view().load()).is_some()
+    }
+
+    fn new_evidence(
+        &self,
+        known: Option<KnownCluster>,
+        state: &ReplicatedState,
+    ) -> Option<EarlierCluster> {
+        let known = known?;
+        if state.cluster().map(ClusterFingerprint::of) == Some(known.id) {
+            return None;
+        }
+
         let is_news = match state.rebuild() {
-            // A state without a cluster ID may also be that of a server that joins the known cluster.
-            None => state.cluster().is_some(),
-            Some(Rebuild { earlier, agents, .. }) => {
-                agents != AgentProgress::Registered && earlier.merge(known.size) != earlier
+            Some(rebuild) => {
+                rebuild.awaits_restore
+                    && known.earlier.is_federated
+                    && !rebuild.earlier.is_federated
+            }
+            None if !self.is_new_cluster(state) => false,
+            None if known.is_remote => true,
+            None => {
+                let members = self.pool.members();
+                let origins = AgentOrigins::of(&members, state);
+                // Gossip may not have brought the tag of the sender yet.
+                let from_other = origins.from_other_cluster.len().max(1);
+                outweighs(from_other, origins.from_this_cluster, state)
             }
         };
-        if is_news && self.is_earlier_cluster(known.id, &state) {
-            let mut earlier = self.history.earlier.lock();
-            *earlier = earlier.merge(known.size);
-            self.history.evidence.notify_one();
-        }
+        is_news.then_some(known.earlier)
     }
 
-    fn is_earlier_cluster(&self, known: ClusterFingerprint, state: &ReplicatedState) -> bool {
-        state.cluster().map(ClusterFingerprint::of) != Some(known)
-            && is_new_cluster(state)
-            // The leader of an earlier version would never end the rebuild.
-            && all_servers_know(&self.pool.members(), REBUILDS_REVISION)
+    /// Records the rebuild that a request shows, as the leader.
+    pub(crate) async fn record_rebuild(&self, request: &RpcRequest) -> Result<(), RaftError> {
+        let _turn = self.history.recording.acquire().await;
+        // A new leader may not have applied the ID of its cluster yet.
+        self.raft.confirm_leadership(ReadConsistency::Lease).await?;
+        let state = self.raft.view().load();
+        let Some(earlier) = self.new_evidence(request.known_cluster, &state) else { return Ok(()) };
+
+        if state.rebuild().is_none() {
+            warn!(
+                "this cluster replaces an earlier one of the datacenter: restore a snapshot, or run `causeway operator accept empty-state`"
+            );
+            // The earlier cluster may have granted any lock.
+            let fence = LogCommand::new(None, &WriteOp::FenceLocks {});
+            self.raft.write(LogCommand { written_ms: Some(self.unix_time_ms()), ..fence }).await?;
+        }
+        let begin = WriteOp::AdvanceRebuild { step: RebuildStep::Begin(earlier) };
+        self.raft.write(LogCommand::new(None, &begin)).await?;
+        Ok(())
+    }
+
+    /// Passes the evidence in a request on to the leader. After a failure, the next such request repeats that.
+    pub(crate) async fn report_rebuild(&self, request: &RpcRequest) {
+        let status = self.internal_request(Operation::RebuildStatus { instances: Vec::new() });
+        let report = RpcRequest { known_cluster: request.known_cluster, ..status };
+        if let Err(reason) = self.forward_to_leader(&report, &self.raft.leader()).await {
+            debug!(error = %reason.into_error(), "could not report the rebuild to the leader");
+        }
     }
 
     /// Returns what a request to another datacenter says about the cluster there.
@@ -110,29 +177,22 @@ impl Context {
             });
             Some(id)
         })?;
-        Some(KnownCluster { id, size: ClusterSize { is_federated: true, clients: 0 } })
+        Some(KnownCluster { id, earlier: EarlierCluster { is_federated: true }, is_remote: true })
     }
 
     /// Returns the cluster that the servers of a datacenter announce in the WAN pool, or announced before they failed.
     pub(crate) fn announced_cluster_of(&self, dc: &Datacenter) -> Option<ClusterFingerprint> {
         let members = self.federation.as_ref()?.members();
-        let mut servers = members.iter().filter(|member| member.profile.dc == *dc);
+        let mut servers = members.iter().filter(|member| {
+            member.profile.dc == *dc
+                && matches!(member.status, MemberStatus::Alive | MemberStatus::Failed)
+        });
         servers.find_map(|server| ClusterFingerprint::announced_by(&server.profile))
     }
 
-    /// Fails while another datacenter may have tokens and policies that this rebuilt one lacks.
-    pub(super) fn require_global_records(
-        &self,
-        known: Option<KnownCluster>,
-    ) -> Result<(), RpcError> {
-        if self.rebuild(known).is_some_and(|it| it.global_records == GlobalRecords::Unknown) {
-            let dc = self.home.clone();
-            return Err(RpcError::NoServer {
-                reason: format!("{dc} {REBUILT_WITHOUT_TOKENS}"),
-                dc,
-            });
-        }
-        Ok(())
+    /// Tells whether this datacenter was rebuilt, and has yet to ask the other datacenters for the global records.
+    pub(crate) fn awaits_global_records(&self, known: Option<KnownCluster>) -> bool {
+        self.rebuild(known).is_some_and(|rebuild| rebuild.global_records == GlobalRecords::Unknown)
     }
 
     /// Returns "unreachable" instead of "does not exist" for a datacenter that this rebuilt one may not have reached yet.
@@ -141,77 +201,12 @@ impl Context {
         request: &RpcRequest,
         error: RpcError,
     ) -> RpcError {
-        let is_incomplete = |rebuild: Rebuild| {
-            rebuild.global_records == GlobalRecords::Unknown
-                || rebuild.agents != AgentProgress::Registered
-        };
         match error {
-            RpcError::NoPath { dc, .. }
-                if self.rebuild(request.known_cluster).is_some_and(is_incomplete) =>
-            {
+            RpcError::NoPath { dc, .. } if self.awaits_global_records(request.known_cluster) => {
                 let reason = format!("{} was rebuilt, and has not reached {dc} yet", self.home);
                 RpcError::NoServer { dc, reason }
             }
             error => error,
         }
     }
-
-    /// Marks the answer to a lookup as partial while the agents of this rebuilt datacenter register again. Fails if it
-    /// would say that something does not exist.
-    pub(crate) fn check_lookup(
-        &self,
-        request: &RpcRequest,
-        lookup: &CatalogLookup,
-        answer: &mut Answer,
-    ) -> Result<(), RpcError> {
-        let Some(rebuild) = self.rebuild(request.known_cluster) else { return Ok(()) };
-        let home = &self.home;
-        let is_query = matches!(lookup.subject, LookupSubject::Query(_));
-        if is_query && answer.outcome == AnswerOutcome::Absent && rebuild.awaits_restore {
-            let reason = format!(
-                "{home} was rebuilt, and has lost its prepared queries: restore a snapshot, or create the query again"
-            );
-            return Err(RpcError::NoServer { dc: home.clone(), reason });
-        }
-
-        if rebuild.agents != AgentProgress::Registered {
-            require_found(home, lookup, answer)?;
-        }
-        answer.meta.partial = rebuild.agents == AgentProgress::Registering;
-        Ok(())
-    }
-}
-
-pub(crate) fn is_new_cluster(state: &ReplicatedState) -> bool {
-    state.clock().now_ms() < millis(NEW_CLUSTER_AGE_MAX)
-}
-
-/// Fails if an answer says that a node or a service does not exist. For a datacenter whose catalog is incomplete.
-pub(crate) fn require_found(
-    dc: &Datacenter,
-    lookup: &CatalogLookup,
-    answer: &Answer,
-) -> Result<(), RpcError> {
-    let finds_something = match lookup.subject {
-        LookupSubject::Nodes
-        | LookupSubject::Node(_)
-        | LookupSubject::Services
-        | LookupSubject::ServiceSummaries
-        | LookupSubject::Service(_)
-        | LookupSubject::ServiceChecks(_)
-        | LookupSubject::Health { .. }
-        | LookupSubject::State(None) => true,
-        // Agents compare these with their own services and checks, in order to register them.
-        LookupSubject::NodeServices(_) | LookupSubject::NodeChecks(_) => false,
-        // Reverse lookups continue at the recursors.
-        LookupSubject::Address(_) => false,
-        LookupSubject::State(Some(_))
-        | LookupSubject::Query(_)
-        | LookupSubject::GatewayServices(_) => false,
-    };
-    if finds_something && answer.is_empty() {
-        let reason = format!("{dc} was rebuilt, and its agents may not have registered again yet");
-        return Err(RpcError::NoServer { dc: dc.clone(), reason });
-    }
-    Ok(())
 }

@@ -69,10 +69,20 @@ impl Dispatcher {
         {
             raft.confirm_leadership(ReadConsistency::Lease).await?;
         }
+        if self.context.brings_evidence(request) {
+            if raft.is_leader() {
+                Box::pin(self.context.record_rebuild(request)).await?;
+            } else {
+                Box::pin(self.context.report_rebuild(request)).await;
+            }
+        }
+
         let authorizer = self.context.authorize(request, home)?;
         // Before its first contact with a leader, a server only answers what needs no replicated state.
         let has_no_state = role == AnswerRole::AnyServer && !raft.ever_contacted();
-        match self.handler(Call { request, token: &authorizer, has_no_state })? {
+        let handler = self.handler(Call { request, token: &authorizer, has_no_state })?;
+        self.context.check_empty_state(request, None)?;
+        match handler {
             Ready(answer) => Ok(answer),
             Read(wanted) => self.read(request, wanted, &authorizer, role).await,
             Write => Box::pin(self.write_state(request, &authorizer)).await,
@@ -131,7 +141,8 @@ impl Dispatcher {
             Op::CoordinateUpdate(update) => run(cluster.coordinates.write(update.clone())),
             Op::Keyring(keyring) => run(self.keyring.answer(request, keyring)),
             Op::Snapshot(snapshot) => run(snapshots.answer(request, snapshot)),
-            Op::ReportRebuild { earlier } => run(cluster.begin_rebuild(request, *earlier)),
+            Op::RebuildStatus { instances } => run(cluster.rebuild_status(request, instances)),
+            Op::OfferGossipKeys { agent, offer } => run(self.keyring.consider_offer(agent, offer)),
             Op::AcceptWarning { warning } => run(cluster.accept_warning(request, *warning)),
             Op::Feed(feed) => Read(StateRead::Feed(feed)),
             Op::FederationPromote { force } => change_primary(Promote { force: *force }),

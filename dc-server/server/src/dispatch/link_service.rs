@@ -7,6 +7,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use api::rpc::{
+    Operation, RpcRequest,
     span::SpanContext,
     wire::{decode_request_until, sender_span},
 };
@@ -60,13 +61,13 @@ pub struct LinkService {
 }
 
 impl PeerService for LinkService {
-    fn call(&self, peer: Arc<Identity>, _from: SocketAddr, request: LinkRequest) -> ReplyFuture {
+    fn call(&self, peer: Arc<Identity>, from: SocketAddr, request: LinkRequest) -> ReplyFuture {
         let from_server = peer.role == NodeRole::Server;
         match request.kind {
             RPC => self.answer_rpc(from_server, request),
             LAN_STATE => self.admit(&peer, request.body),
             LAN_SEGMENT_STATE => self.admit_to_segment(&peer, request.body),
-            GOSSIP_KEYS => self.gossip_keys(),
+            GOSSIP_KEYS => self.gossip_keys(&peer, from, &request),
             BOOTSTRAP | RequestKind(16..=31) if is_rejected(&self.pool) => {
                 refuse(NOT_READY, "this server was rejected by the LAN pool")
             }
@@ -122,13 +123,33 @@ impl LinkService {
     }
 
     /// Returns the gossip keys. The certificate of the peer is enough: its keys may be outdated.
-    fn gossip_keys(&self) -> ReplyFuture {
-        let Some(keys) = self.dispatch.keyring.reported_gossip_keys() else {
-            return refuse(NOT_READY, "no leader: this server does not know the valid gossip keys");
-        };
-        let encoded = msgpack::encode(&keys).map(Bytes::from);
-        let encoded = encoded.map_err(|error| ServiceRejection::new(NOT_READY, error));
-        Box::pin(std::future::ready(encoded))
+    fn gossip_keys(&self, peer: &Identity, from: SocketAddr, request: &LinkRequest) -> ReplyFuture {
+        let dispatch = self.dispatch.clone();
+        let offered = msgpack::decode(&request.body)
+            .ok()
+            .filter(|offer| peer.role == NodeRole::Client && dispatch.keyring.may_adopt(offer));
+        let offering = offered.map(|offer| {
+            // Several agents may share a certificate without a name.
+            let agent = peer.node.as_ref().map_or(from.ip().to_string(), ToString::to_string);
+            let operation = Operation::OfferGossipKeys { agent: agent.into(), offer };
+            RpcRequest {
+                deadline: request.deadline,
+                ..dispatch.context.internal_request(operation)
+            }
+        });
+
+        Box::pin(async move {
+            if let Some(offering) = offering {
+                let considered = dispatch.call(offering, Origin::Agent).await;
+                considered.map_err(|error| ServiceRejection::new(NOT_READY, error))?;
+            }
+            let keys = dispatch.keyring.reported_gossip_keys().ok_or_else(|| {
+                let reason = "no leader: this server does not know the valid gossip keys";
+                ServiceRejection::new(NOT_READY, reason)
+            })?;
+            let encoded = msgpack::encode(&keys).map(Bytes::from);
+            encoded.map_err(|error| ServiceRejection::new(NOT_READY, error))
+        })
     }
 
     fn receive_observations(&self, peer: &Identity, body: &[u8]) -> ReplyFuture {

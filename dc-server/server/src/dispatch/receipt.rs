@@ -78,7 +78,7 @@ impl Receipt {
     /// from it or name a leader.
     fn mirror_age(&self, dc: &Datacenter, state: &Weak<CurrentState>) -> Option<Duration> {
         let mirror = self.dispatch.mirrors().get(dc)?;
-        let age = mirror.age()?;
+        let age = mirror.age_of(&self.request.operation)?;
         let is_same = Arc::as_ptr(&mirror.view().load()) == state.as_ptr()
             && mirror.knows_leader(age)
             && self.dispatch.mirror_use(&self.request, dc) == MirrorUse::Preferred;

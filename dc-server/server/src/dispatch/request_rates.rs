@@ -20,6 +20,7 @@ use std::{future::ready, sync::Arc, time::Duration};
 use api::rpc::{Answer, Consistency, RpcError, RpcRequest, SendFuture, operation::Priority};
 use arc_swap::ArcSwap;
 use lan_agent::servers::{
+    cluster_memory::ClusterMemory,
     rpc_client::{RpcClient, ServerControl},
     server_status::ServerStatus,
 };
@@ -261,6 +262,10 @@ impl<C: RpcClient> RpcClient for LimitedRpcClient<C> {
 
     fn server(&self) -> Option<&dyn ServerControl> {
         self.client.server()
+    }
+
+    fn memory(&self) -> Option<&ClusterMemory> {
+        self.client.memory()
     }
 }
 

@@ -11,7 +11,6 @@ use api::{
     },
 };
 use raft::ReadConsistency;
-use state::rebuild::AgentProgress;
 
 use super::{Dispatcher, handlers::AnswerRole, record_access};
 use crate::{
@@ -61,6 +60,7 @@ impl Dispatcher {
             self.context.require_intentions()?;
         }
 
+        let was_partial = self.context.lost_records(request.known_cluster).is_some();
         // Pinned, because it is passed on several times.
         let read = pin!(self.read_state(request, wanted, authorizer));
         let mut answer = match self.context.while_permitted(request, home, authorizer, read).await?
@@ -77,9 +77,10 @@ impl Dispatcher {
             confirm_leadership().await?;
         }
 
-        if let StateRead::Lookup(lookup) = wanted {
-            self.context.check_lookup(request, lookup, &mut answer)?;
-        }
+        self.context.check_empty_state(request, Some(&answer))?;
+        // The answer may be from before or after a restore, or the evidence of the rebuild.
+        answer.meta.partial =
+            was_partial || self.context.lost_records(request.known_cluster).is_some();
         self.lookups.record_last_answer(request, &answer);
         let known_leader = Some(role == AnswerRole::Leader || raft.leader().is_some());
         let meta = AnswerMeta { known_leader, consistency: request.consistency, ..answer.meta };
@@ -105,12 +106,7 @@ impl Dispatcher {
             }
             StateRead::Feed(feed) => {
                 self.confirmation.check_feed()?;
-                let mut answer =
-                    Box::pin(mirror::answer_feed(view, queries, feed, request, contact)).await?;
-                let rebuild = self.context.rebuild(request.known_cluster);
-                answer.meta.partial =
-                    rebuild.is_some_and(|it| it.agents != AgentProgress::Registered);
-                answer
+                Box::pin(mirror::answer_feed(view, queries, feed, request, contact)).await?
             }
             StateRead::Explain(explain) => {
                 Box::pin(self.failover.forecasts.explain(request, explain, authorizer)).await?

@@ -10,10 +10,12 @@
 //! as something has changed, and after a second at the latest. So the response is also the
 //! heartbeat that determines the age of the mirror. Slow readers need no queue: they ask less often
 //! and get more changes at once.
+//!
+//! The state of a rebuilt datacenter is partial until it is restored or accepted as empty. As long as the datacenter says so, its
+//! mirror keeps the earlier nodes that have not registered again, as unconfirmed, and the earlier keys with their true age.
 
 pub mod batch;
 pub mod policy;
-pub mod rebuilt;
 pub mod replica;
 pub mod task;
 
@@ -32,7 +34,7 @@ use api::{
     acl::Authorizer,
     rpc::{
         Answer, AnswerMeta, AnswerOutcome, Consistency, FeedRequest, Operation, RpcError,
-        RpcRequest,
+        RpcRequest, rebuild::LostRecords,
     },
 };
 use arc_swap::ArcSwap;
@@ -46,7 +48,7 @@ use self::{
     replica::WakeScope,
 };
 use crate::{
-    context::rebuild::require_found,
+    context::empty_state::is_unfounded,
     query::{
         QueryEngine,
         blocking::{self, WaitLimits},
@@ -78,7 +80,7 @@ pub struct Mirrors {
 /// The mirror of one datacenter.
 #[derive(Debug)]
 pub struct Mirror {
-    /// What lookups see. It only differs from `exact` after a rebuild ([`rebuilt`]).
+    /// What lookups see. It only differs from `exact` while that is partial.
     view: StateView,
     /// What other servers copy.
     exact: StateView,
@@ -89,14 +91,14 @@ pub struct Mirror {
     /// When the published state was current ([`Mirror::time_of`]), in microseconds plus one. 0:
     /// nothing is published yet.
     as_of_us: AtomicU64,
-    /// The same for keys from before a rebuild. 0: the keys are as current as the rest.
+    /// The same for the keys from before a rebuild, while the state is partial. 0: the mirror has no such keys.
     keys_as_of_us: AtomicU64,
     /// Whether the datacenter had a leader at that time.
     has_leader: AtomicBool,
-    /// Whether the mirror may contain data that the datacenter no longer has: it was rebuilt, or
-    /// was lost and has not responded since.
+    /// Whether the mirror may contain data that the datacenter no longer has: it was lost, and has not
+    /// responded since.
     pub(crate) may_be_ahead: AtomicBool,
-    /// Whether the datacenter has said that it was rebuilt, and that its agents have yet to register again.
+    /// Whether the datacenter has said that it was rebuilt, and not restored yet.
     is_partial: AtomicBool,
     /// Whether this server gets the changes from the datacenter itself, and its last request
     /// succeeded.
@@ -168,10 +170,13 @@ impl Mirror {
         self.age_since(&self.as_of_us)
     }
 
-    /// Returns the age of the data that answers an operation.
-    fn age_of(&self, operation: &Operation) -> Option<Duration> {
+    /// Returns the age of the data that answers an operation; `None` if the mirror does not have that data.
+    pub(crate) fn age_of(&self, operation: &Operation) -> Option<Duration> {
         let is_about_keys = matches!(operation, Operation::Read(_));
-        self.age_since(&self.keys_as_of_us).filter(|_| is_about_keys).or_else(|| self.age())
+        if is_about_keys && self.is_partial.load(Ordering::Relaxed) {
+            return self.age_since(&self.keys_as_of_us);
+        }
+        self.age()
     }
 
     fn age_since(&self, as_of_us: &AtomicU64) -> Option<Duration> {
@@ -219,10 +224,9 @@ impl Mirror {
         let answer =
             blocking::answer(view, &self.answers, operation, authorizer, blocking, seed, age)
                 .await?;
-        if let Operation::Lookup(lookup) = operation
-            && self.is_partial.load(Ordering::Relaxed)
-        {
-            require_found(self.answers.home(), lookup, &answer)?;
+        if self.is_partial.load(Ordering::Relaxed) && is_unfounded(operation, &answer) {
+            let dc = self.answers.home().clone();
+            return Err(RpcError::Rebuilt { dc, lost: LostRecords::Local });
         }
         Ok(Answer { meta: AnswerMeta { mirrored: true, ..self.mark_stale(answer.meta) }, ..answer })
     }
@@ -237,6 +241,7 @@ impl Mirror {
             return Err(RpcError::Failed(message.to_owned()));
         }
 
+        let was_partial = self.is_partial.load(Ordering::Relaxed);
         let age = || self.age().unwrap_or(Duration::MAX);
         let (batch, age) =
             ReplicationBatch::wait_for_changes(&self.exact, feed, request, age).await;
@@ -245,7 +250,7 @@ impl Mirror {
             encode_feed(&self.answers, ReplicationBatch { indirect, ..batch }, age).await?;
 
         let mirrored = self.may_be_ahead.load(Ordering::Relaxed);
-        let partial = self.is_partial.load(Ordering::Relaxed);
+        let partial = was_partial || self.is_partial.load(Ordering::Relaxed);
         let meta = AnswerMeta { mirrored, partial, ..self.mark_stale(answer.meta) };
         Ok(Answer { meta, ..answer })
     }

@@ -11,24 +11,22 @@ use answers::{
 use api::{
     acl::{Access, Authorizer, Permission, Resource},
     acl_record::TOKEN,
-    catalog::Text,
+    catalog::{SYNC_FAILURE_TAG, Text},
 };
 use certs::expiry::ChainCertificate;
-use lan_agent::pool::encryption::is_generated;
 use state::{
-    ReplicatedState,
-    gossip_keys::InstalledKey,
+    catalog::Catalog,
     primary::MERGED_TOKENS_MAX,
-    rebuild::{AgentProgress, GlobalRecords, GossipKeyState, Rebuild},
+    rebuild::{GlobalRecords, Rebuild},
     record_table::RecordKey,
 };
 use time::OffsetDateTime;
-use topology::{MemberProfile, NodeName};
+use topology::{MemberProfile, NodeName, NodeRole, PoolMember};
 
 use super::mirror::MIRRORS_TAG;
 use crate::{
-    cluster::{autopilot::health::AutopilotHandle, rebuild::AgentCount},
-    context::Context,
+    cluster::autopilot::health::AutopilotHandle,
+    context::{Context, rebuild::AgentOrigins},
     replication::status::ReplicationStatus,
 };
 
@@ -92,14 +90,22 @@ impl WarningSources {
         // All servers have the same state, so one report is enough.
         if context.raft.is_leader() {
             let state = context.raft.view().load();
-            if let Some(rebuild) = state.rebuild().filter(|rebuild| rebuild.awaits_restore) {
-                let agents = AgentCount::of(&context.pool.members(), state.catalog());
-                warn(WarningKind::Rebuilt, describe_rebuild(rebuild, &agents, token));
-            }
-            if uses_reverted_gossip_key(&state) {
-                let text = "agents have given up the gossip key of the earlier cluster, and use the \
-                            key in the setting encrypt of the new servers";
-                warn(WarningKind::GossipKeyReverted, text.to_owned());
+            let members = context.pool.members();
+            match state.rebuild() {
+                Some(rebuild) if rebuild.awaits_restore => {
+                    let late = unregistered_agents(&members, state.catalog());
+                    warn(WarningKind::Rebuilt, describe_rebuild(rebuild, &late, token));
+                }
+                None if context.is_new_cluster(&state) => {
+                    let moved = AgentOrigins::of(&members, &state).from_other_cluster;
+                    if !moved.is_empty() {
+                        let agents = count_agents(&moved, token);
+                        let text =
+                            format!("client agents that have known another cluster: {agents}");
+                        warn(WarningKind::AgentsFromOtherCluster, text);
+                    }
+                }
+                Some(_) | None => {}
             }
             // Tokens that were only announced are refused.
             let mut merged = state.primary().merged_tokens().to_vec();
@@ -113,7 +119,7 @@ impl WarningSources {
     }
 }
 
-fn describe_rebuild(rebuild: Rebuild, agents: &AgentCount, token: &Authorizer) -> String {
+fn describe_rebuild(rebuild: Rebuild, late: &[&NodeName], token: &Authorizer) -> String {
     let global_records = match rebuild.global_records {
         GlobalRecords::Unknown => {
             "No other datacenter has sent the configuration entries and global ACLs yet"
@@ -124,35 +130,36 @@ fn describe_rebuild(rebuild: Rebuild, agents: &AgentCount, token: &Authorizer) -
         GlobalRecords::Copied => "Configuration entries and global ACLs were copied back",
     };
 
-    let readable = agents
-        .missing
-        .iter()
-        .map(NodeName::as_str)
-        .filter(|name| token.may_read(Resource::Node, name));
-    let named = Vec::from_iter(readable.take(NAMES_MAX)).join(", ");
-    let agents = match (rebuild.agents, agents.missing.len(), agents.unseen(rebuild)) {
-        (AgentProgress::Registered, ..) => {
-            "The agents have registered their services again".to_owned()
-        }
-        (_, 0, 0) => "The servers wait for agents to register their services again".to_owned(),
-        (_, 0, unseen) => format!(
-            "Client agents that have not joined the new servers: {unseen}. Check their retry_join"
-        ),
-        (_, missing, _) => format!(
-            "Running agents that have not registered their services again: {missing} ({named}). Check their tokens"
-        ),
+    let agents = if late.is_empty() {
+        "The agents that have joined the new servers have registered their services again"
+            .to_owned()
+    } else {
+        let late = count_agents(late, token);
+        format!(
+            "Running agents that have not registered their services again: {late}. Check their tokens"
+        )
     };
     format!(
-        "the datacenter has lost its keys, prepared queries, sessions and local tokens. {global_records}. {agents}"
+        "the datacenter has lost its keys, prepared queries, sessions, local tokens and nodes without an agent. \
+         {global_records}. {agents}"
     )
 }
 
-/// The first key is the only one that no change has installed. It is from the configuration, or generated.
-fn uses_reverted_gossip_key(state: &ReplicatedState) -> bool {
-    let keys = state.gossip_keys();
-    let is_configured = |key: &InstalledKey| key.since == 0 && !is_generated(&[&*key.key]);
-    state.rebuild().is_some_and(|rebuild| rebuild.gossip_key == GossipKeyState::Reverted)
-        && (keys.index() == 0 || keys.keys().iter().any(is_configured))
+/// Returns the live agents that have not registered, or not all of their services.
+fn unregistered_agents<'a>(members: &'a [PoolMember], catalog: &Catalog) -> Vec<&'a NodeName> {
+    let is_late = |agent: &&MemberProfile| {
+        agent.tags.contains_key(SYNC_FAILURE_TAG)
+            || (agent.role == NodeRole::Client && catalog.lacks_node(&agent.name.as_str().into()))
+    };
+    let alive = members.iter().filter(|member| member.is_alive()).map(|member| &member.profile);
+    alive.filter(is_late).map(|agent| &agent.name).collect()
+}
+
+/// Returns the number of the agents, and the first names that the token may read.
+fn count_agents(agents: &[&NodeName], token: &Authorizer) -> String {
+    let names = agents.iter().map(|name| name.as_str());
+    let readable = names.filter(|name| token.may_read(Resource::Node, name));
+    format!("{} ({})", agents.len(), Vec::from_iter(readable.take(NAMES_MAX)).join(", "))
 }
 
 fn describe_merged_tokens(accessors: &[Text], token: &Authorizer) -> Option<String> {

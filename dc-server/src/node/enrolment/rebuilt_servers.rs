@@ -12,7 +12,7 @@ use anyhow::Context;
 use api::{acl::Secret, rpc::rebuild::ClusterFingerprint};
 use certs::store::KeyStore;
 use host::files::{self, saved_file::SavedFile};
-use lan_agent::{pool::LanPool, servers::first_cluster::live_clusters};
+use lan_agent::{pool::LanPool, servers::cluster_memory::live_clusters};
 use serde_json::Value;
 use tokio::{task::spawn_blocking, time::sleep};
 use tracing::{debug, info, warn};

@@ -4,7 +4,10 @@
 //! node's services. An agent removes the mark by registering its node, which it does when the record differs from its own.
 //! Only the leader sets and removes the [`SyncFailure`] of a node.
 
-use api::catalog::{CatalogNode, SyncFailure, Text, Unconfirmed};
+use api::{
+    catalog::{CatalogNode, CheckStatus, SyncFailure, Text, Unconfirmed},
+    rpc::rebuild::InstanceState,
+};
 
 use super::{Catalog, CatalogHost, IndexedRecord, SERF_HEALTH, fold, part::CatalogChanges};
 use crate::ChangeSet;
@@ -89,23 +92,48 @@ impl Catalog {
 
     /// Returns the catalog of a rebuilt datacenter, together with the nodes of the `previous` one that have not registered
     /// again. Those nodes are unconfirmed. The result is only for lookups: no server has a catalog with its version.
-    pub fn with_missing_nodes(&self, previous: &Self) -> Self {
+    ///
+    /// The other nodes are removed from `previous`, so that a node does not come back after it has left.
+    pub fn with_missing_nodes(&self, previous: &mut Self) -> Self {
         let mut completed = self.clone();
         let mut changes = CatalogChanges::at(self.last_change().max(1));
-        for (key, host) in &previous.hosts {
+        let mut removals = CatalogChanges::at(previous.last_change().max(1));
+        for (key, host) in &previous.hosts.clone() {
             let node = &host.node.value;
-            let is_missing = match self.hosts.get(key) {
-                Some(current) => current.awaits_first_sync(),
-                None => !self.ids.contains_key(&fold(&node.id)),
-            };
-            if is_missing {
+            let is_renamed =
+                !self.hosts.contains_key(key) && self.ids.contains_key(&fold(&node.id));
+            if self.lacks_node(&node.name) && !is_renamed {
                 completed.remove_node(&mut changes, key);
                 let unconfirmed = Some(Unconfirmed::AgentMissing);
                 completed.put_host(&mut changes, host, CatalogNode { unconfirmed, ..node.clone() });
+            } else {
+                previous.remove_node(&mut removals, key);
             }
         }
+        previous.commit_changes(removals, &mut ChangeSet::default());
         completed.commit_changes(changes, &mut ChangeSet::default());
         completed
+    }
+
+    /// Returns what the catalog of a rebuilt datacenter knows about an instance of the earlier cluster.
+    pub fn instance_state(&self, node: &Text, id: &Text) -> InstanceState {
+        let Some(host) = self.host(node) else { return InstanceState::Unknown };
+        let Some(instance) = host.instance(id) else {
+            let may_lack_services = host.awaits_first_sync()
+                || (host.is_alive() && host.node.value.sync_failure.is_some());
+            return if may_lack_services { InstanceState::Unknown } else { InstanceState::Absent };
+        };
+        let mut checks = host.own_checks().chain(host.checks_of(instance));
+        if checks.any(|check| check.value.status == CheckStatus::Critical) {
+            InstanceState::Critical
+        } else {
+            InstanceState::Healthy
+        }
+    }
+
+    /// Tells whether a node has not registered yet. The leader may have added it without its services.
+    pub fn lacks_node(&self, name: &Text) -> bool {
+        self.host(name).is_none_or(CatalogHost::awaits_first_sync)
     }
 
     /// Adds a node with the services and checks of a host of another catalog.

@@ -8,7 +8,7 @@ use crate::ReplicatedState;
 /// The revision of [`CommandGroup::Confirmation`] from which servers store the sync failures of agents.
 pub const SYNC_FAILURES_REVISION: u32 = 2;
 
-/// The revision of [`CommandGroup::Confirmation`] from which servers record a rebuild, and note the sizes in its backup.
+/// The revision of [`CommandGroup::Confirmation`] from which servers note the sizes in the backup of a rebuilt datacenter.
 pub const REBUILDS_REVISION: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

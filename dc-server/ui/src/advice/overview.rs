@@ -99,6 +99,7 @@ pub(crate) fn no_status(dc: &str, error: &PageError) -> Advice {
     match error.failure() {
         Failure::UnreplicatedTokens => no_tokens(dc, &error.text),
         Failure::RebuiltWithoutTokens => rebuilt_without_tokens(dc, &error.text),
+        Failure::Rebuilt => token_lost(dc, &error.text),
         _ => no_servers(dc, &error.text),
     }
 }
@@ -114,6 +115,21 @@ fn rebuilt_without_tokens(dc: &str, reason: &str) -> Advice {
         action: html! {
             b { "Start another datacenter, or repair the WAN." } " The logs of these servers say why a join has failed. "
             "If all other datacenters are lost for good, see “Rebuild a lost datacenter” in docs/failover/lost-datacenter.md."
+        },
+    }
+}
+
+fn token_lost(dc: &str, reason: &str) -> Advice {
+    Advice {
+        severity: Severity::Critical,
+        services: Vec::new(),
+        title: format!("{dc} was rebuilt, and does not know this token"),
+        evidence: html! { p { (reason) "." } },
+        affected: html! { "Applications that use the data or the tokens of the lost servers." },
+        traffic: html! { "Client agents answer lookups from their caches." },
+        action: html! {
+            b { "Restore the last backup with a global token." }
+            " In a single datacenter, " code { "causeway acl bootstrap" } " creates one."
         },
     }
 }

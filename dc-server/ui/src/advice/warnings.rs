@@ -58,7 +58,7 @@ fn needs_advice(
             WarningKind::CertificateExpires
             | WarningKind::CertificateRejected
             | WarningKind::Rebuilt
-            | WarningKind::GossipKeyReverted
+            | WarningKind::AgentsFromOtherCluster
             | WarningKind::TokensMerged,
         )
         | None => true,
@@ -70,7 +70,11 @@ fn describe(kind: Option<WarningKind>, reports: &[Report<'_>]) -> Advice {
     let (title, affected, action) = explain(kind, &names, reports);
     let shown = count_shown(reports.len());
     Advice {
-        severity: Severity::Warning,
+        severity: match kind {
+            Some(WarningKind::Rebuilt) => Severity::Critical,
+            Some(WarningKind::AgentsFromOtherCluster) => Severity::Planned,
+            _ => Severity::Warning,
+        },
         services: Vec::new(),
         title,
         evidence: html! {
@@ -123,12 +127,12 @@ fn explain(
             html! { b { "Remove " code { "federation.mirrors = false" } " from these servers, and restart them." } },
         ),
         Some(WarningKind::Rebuilt) => explain_rebuild(names, reports),
-        Some(WarningKind::GossipKeyReverted) => (
-            format!("A removed gossip key may be valid again in {names}"),
-            "Whoever has that key can read and send gossip in the LAN pool.",
+        Some(WarningKind::AgentsFromOtherCluster) => (
+            format!("Agents in {names} come from another cluster with the same name"),
+            "Nobody. These agents are too few to show that the servers have lost data.",
             html! {
-                b { "Replace the key with " code { "causeway keyring" } "," } " and update " code { "encrypt" } " on the servers. "
-                "If it is a new key, run " (accept(AcceptableWarning::GossipKey, reports)) "."
+                b { "Nothing, if these machines were moved here." } " This notice ends a day after the first start of the servers, or after "
+                code { "causeway leave" } " and a restart of these agents."
             },
         ),
         Some(WarningKind::TokensMerged) => (
@@ -155,12 +159,12 @@ fn explain_rebuild(names: &str, reports: &[Report<'_>]) -> (String, &'static str
         commands(reports, |dc| format!("causeway snapshot restore -datacenter={dc} FILE"));
     (
         format!("{names} {verb} not been restored"),
-        "Applications that use this data. Keys do not exist, and only the caches of client agents answer lost prepared queries. \
+        "Applications that use this data, and backup jobs. Requests fail if their answer would say that something does not exist. \
          Revocations that only the lost servers knew are undone, and agents with auto_config have enrolled again.",
         html! {
             b { "Restore the last backup:" } " " (restore) ". "
             "If there is none, run " (accept(AcceptableWarning::EmptyState, reports)) ". "
-            "Repair missing agents first: after either command, services that have not been registered again count as absent."
+            "Check " code { "causeway members" } " and repair missing agents first: after either command, services that have not been registered again count as absent."
         },
     )
 }

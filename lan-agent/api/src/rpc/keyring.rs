@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::acl::Confidential;
+use super::{acl::Confidential, rebuild::ClusterFingerprint};
 use crate::catalog::Text;
 
 /// Keys are in base64.
@@ -36,6 +36,14 @@ pub struct IndexedKeys {
     /// The keys in base64. The first one encrypts.
     #[serde(rename = "k")]
     pub keys: Confidential<Vec<Text>>,
+}
+
+/// The gossip keys that an agent uses when it asks the servers for the valid ones.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyOffer {
+    pub keys: IndexedKeys,
+    /// `None` from servers, and from agents that have not met a cluster yet.
+    pub first_cluster: Option<ClusterFingerprint>,
 }
 
 /// The keys of a gossip pool, in Consul's format.

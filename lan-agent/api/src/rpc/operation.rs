@@ -28,9 +28,9 @@ use super::{
     drain::DrainRequest,
     event::UserEvent,
     import::ImportRequest,
-    keyring::KeyringRequest,
+    keyring::{KeyOffer, KeyringRequest},
     mesh::{CaChange, LeafRequest, TrafficReport},
-    rebuild::{AcceptableWarning, ClusterSize},
+    rebuild::AcceptableWarning,
     requirement::{
         Requirement::{Filtered, Public, Records, Server},
         exact, whole,
@@ -382,8 +382,20 @@ operations! {
         place: if let SnapshotRequest::Next { .. } = request { AnyServer } else { Leader },
         priority: Internal, needs: whole(Resource::Acl, Access::Write), len: request.written_len();
 
-    /// Tells the leader that its cluster replaces an earlier one. Returns whether that is news. Used only by servers.
-    109 ReportRebuild { earlier: ClusterSize } =>
+    /// Returns a [`super::rebuild::RebuildStatus`] as JSON. Used only by agents.
+    112 RebuildStatus {
+        /// The names of nodes, with the IDs of services.
+        instances: Vec<(Text, Text)>,
+    } =>
+        effect: Read, place: Leader, priority: Internal, needs: Public;
+
+    /// Tells the leader of a new cluster which gossip keys a client agent still uses. Fails until the leader has chosen
+    /// the keys of the datacenter. Used only by servers.
+    113 OfferGossipKeys {
+        /// The name or the address of the agent.
+        agent: Text,
+        offer: KeyOffer,
+    } =>
         effect: Write, place: Leader, priority: Internal, needs: Server;
 
     /// `/v1/operator/accept/:warning`: ends a warning of the status. Returns `false` if the datacenter does not have it.

@@ -10,6 +10,9 @@ use uuid::Uuid;
 use super::{Requirement, requirement::whole};
 use crate::acl::{Access, Resource};
 
+/// Member tag of a client agent in the LAN pool: the first cluster that the agent has known.
+pub const FIRST_CLUSTER_TAG: &str = "first_cluster";
+
 /// The first cluster that the sender of a request has known under the name of the answering datacenter.
 ///
 /// It never has to be updated: a cluster that knows of its rebuild ignores it, and it differs from every later cluster, too.
@@ -18,25 +21,56 @@ pub struct KnownCluster {
     #[serde(rename = "i")]
     pub id: ClusterFingerprint,
     #[serde(rename = "s", default)]
-    pub size: ClusterSize,
+    pub earlier: EarlierCluster,
+    /// Whether the sender is a server of another datacenter. Otherwise it is a client agent.
+    #[serde(rename = "r", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_remote: bool,
 }
 
-/// What new servers have to wait for, as far as a sender knows it.
+/// What a sender knows about the cluster that new servers replace.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ClusterSize {
+pub struct EarlierCluster {
     /// Whether there were other datacenters.
     #[serde(rename = "f", skip_serializing_if = "std::ops::Not::not")]
     pub is_federated: bool,
-    /// The client agents that were alive while servers were.
-    #[serde(rename = "c")]
-    pub clients: usize,
 }
 
 /// The random half of a cluster ID.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(transparent)]
 pub struct ClusterFingerprint(u64);
+
+/// The records that only the backup of a rebuilt datacenter has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LostRecords {
+    /// Keys, prepared queries, local tokens, and nodes without an agent.
+    Local,
+    /// Also configuration entries and global ACL records, because no other datacenter has sent them.
+    All,
+}
+
+/// The answer to [`super::Operation::RebuildStatus`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RebuildStatus {
+    /// Whether this cluster has lately replaced another one. That stays true after a restore.
+    pub is_rebuilt: bool,
+    /// In the order of the request.
+    pub instances: Vec<InstanceState>,
+}
+
+/// What the servers of a rebuilt datacenter know about an instance that an agent remembers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum InstanceState {
+    /// Its node has not registered its services again, so the instance may still run.
+    Unknown,
+    /// Its node has registered other services, or has failed.
+    Absent,
+    Healthy,
+    Critical,
+}
 
 primitives::named_enum! {
     /// The warnings of the status that an operator can end without a repair.
@@ -45,22 +79,10 @@ primitives::named_enum! {
     pub enum AcceptableWarning {
         /// The datacenter was rebuilt, and no snapshot has been restored.
         EmptyState = "empty-state",
-        /// Rebuilt servers have made the agents use a gossip key that may have been removed.
-        GossipKey = "gossip-key",
         /// Tokens that were created in a rebuilt primary have become valid in the federation.
         MergedTokens = "merged-tokens",
         /// The datacenter has joined with global records of its own, which only apply there.
         JoinedRecords = "joined-records",
-    }
-}
-
-impl ClusterSize {
-    /// Combines what two senders know.
-    pub fn merge(self, other: Self) -> Self {
-        Self {
-            is_federated: self.is_federated || other.is_federated,
-            clients: self.clients.max(other.clients),
-        }
     }
 }
 
@@ -73,6 +95,11 @@ impl ClusterFingerprint {
     pub fn announced_by(member: &MemberProfile) -> Option<Self> {
         Uuid::try_parse(member.cluster()?).ok().map(Self::of)
     }
+
+    /// Returns the first cluster that a client agent announces ([`FIRST_CLUSTER_TAG`]).
+    pub fn first_known_by(member: &MemberProfile) -> Option<Self> {
+        member.tags.get(FIRST_CLUSTER_TAG)?.parse().ok().map(Self)
+    }
 }
 
 impl AcceptableWarning {
@@ -80,7 +107,6 @@ impl AcceptableWarning {
     pub(super) fn requirement(self) -> Requirement<'static> {
         let resource = match self {
             Self::EmptyState => Resource::Operator,
-            Self::GossipKey => Resource::Keyring,
             Self::MergedTokens => Resource::Acl,
             // The datacenter does not know the tokens of the federation yet, so its leader asks the primary.
             Self::JoinedRecords => return Requirement::Public,

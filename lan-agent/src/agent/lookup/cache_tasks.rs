@@ -15,7 +15,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::{cached, mesh_rules};
+use super::{cached, mesh_rules, other_cluster};
 use crate::{
     agent::Agent,
     cache::{entry::CacheEntry, prune::KnownFailures, rules},
@@ -139,6 +139,9 @@ fn query(agent: &Agent, entry: &CacheEntry, index: u64) -> RpcRequest {
 
 /// Saves the cache, expires entries and tracks failed nodes and services, until the agent stops.
 pub async fn maintain_cache(agent: Arc<Agent>) {
+    tokio::spawn(
+        agent.stopping().clone().run_until_cancelled_owned(other_cluster::run(agent.clone())),
+    );
     let began = Instant::now();
     let tick = |every| {
         let mut tick = tokio::time::interval_at(began + every, every);

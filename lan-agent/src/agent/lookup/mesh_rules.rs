@@ -34,8 +34,8 @@ pub(super) async fn call(
     key: &CacheKey,
     request: RpcRequest,
 ) -> Result<Answer, RpcError> {
-    if matches!(key.lookup, CachedRead::Catalog(_)) {
-        return rebuilt_servers::call(agent, key, request).await;
+    if let CachedRead::Catalog(lookup) = &key.lookup {
+        return rebuilt_servers::call(agent, key, lookup, request).await;
     }
     let mut answer = agent.call(request.clone()).await?;
     let cached = agent.cache.get(key).and_then(|entry| entry.answer());

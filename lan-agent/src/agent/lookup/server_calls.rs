@@ -115,8 +115,10 @@ async fn store(agent: &Agent, entry: &Arc<CacheEntry>, answer: &Answer) {
     // The refresh has already stored a newer answer, and would not send it again.
     let is_late = entry.refresh_state() == RefreshState::Active
         && entry.answer().is_some_and(|cached| cached.meta.index > answer.meta.index);
+    if answer.meta.partial {
+        rebuilt_servers::remember(agent, entry);
+    }
     match entry.key.lookup {
-        CachedRead::Catalog(_) if rebuilt_servers::is_cached_better(agent, &entry.key, answer) => {}
         CachedRead::Catalog(_) => agent.cache.update(entry, answer, agent.now_ms()),
         _ if is_late => {}
         _ => Box::pin(mesh_rules::replace_cached(agent, entry, answer)).await,

@@ -191,6 +191,7 @@ fn is_unavailable(error: &RpcError) -> bool {
         | RpcError::OutcomeUnknown
         | RpcError::RateLimited { .. }
         | RpcError::NoServer { .. }
+        | RpcError::Rebuilt { .. }
         | RpcError::Disconnected(_)
         | RpcError::Deadline(_) => true,
         RpcError::Bad(_)

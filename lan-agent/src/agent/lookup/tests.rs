@@ -1,6 +1,7 @@
 //! Lookups while the servers are available, unavailable, and available again.
 
 mod known_failures;
+mod rebuilt_servers;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,6 +11,7 @@ use api::{
         AnswerFormat, CatalogLookup, CatalogNode, CatalogService, HealthCheck, InstanceWithChecks,
         LookupSubject, PreparedQueryResult, PreparedQueryRun, Selection,
     },
+    rpc::rebuild::InstanceState,
     rpc::{AnswerMeta, AnswerOutcome, RpcRequest, SendFuture},
 };
 use tokio::{sync::watch, task::JoinSet, time::sleep};
@@ -32,8 +34,8 @@ enum ServerBehavior {
     Answer(u64, String),
     /// Answer with an index and a body, but without a leader.
     AnswerWithoutLeader(u64, String),
-    /// Answer as rebuilt servers whose agents are registering again.
-    Partial(String),
+    /// Answer as rebuilt servers: a lookup with this answer, and know this about the instances on these nodes.
+    Rebuilt(Result<Answer, RpcError>, Vec<(&'static str, InstanceState)>),
     /// Answer as a fallback server that applies a policy: with these instances of this datacenter, and
     /// those that would replace them.
     Fallback(String, String),
@@ -90,7 +92,7 @@ impl RpcClient for ScriptedServers {
                 ServerBehavior::Answer(index, _)
                 | ServerBehavior::AnswerWithoutLeader(index, _) => *index > above,
                 ServerBehavior::Hang => false,
-                ServerBehavior::Fallback(..) | ServerBehavior::Partial(_) => true,
+                ServerBehavior::Fallback(..) | ServerBehavior::Rebuilt(..) => true,
                 ServerBehavior::Unreachable | ServerBehavior::NoLeader | ServerBehavior::Deny => {
                     true
                 }
@@ -116,9 +118,8 @@ impl RpcClient for ScriptedServers {
                         AnswerMeta { index: 1, mirrored: true, served, ..AnswerMeta::default() };
                     return Ok(Answer { outcome: AnswerOutcome::Found, meta, body: body.into() });
                 }
-                ServerBehavior::Partial(body) => {
-                    let meta = AnswerMeta { index: 1, partial: true, ..AnswerMeta::default() };
-                    return Ok(Answer { meta, ..Answer::plain(body) });
+                ServerBehavior::Rebuilt(answer, known) => {
+                    return rebuilt_servers::reply(request.operation, answer, &known);
                 }
                 ServerBehavior::NoLeader => return Err(RpcError::NoLeader),
                 ServerBehavior::Deny => return Err(RpcError::token_not_found()),
@@ -288,24 +289,6 @@ async fn cached_lookup_is_refreshed_by_one_query() {
     // Once the next blocking query is sent, the previous answer is cached.
     rig.wait_calls(3).await;
     assert_eq!(rig.get(cached("web", "")).await.0, "[2]");
-}
-
-#[tokio::test(start_paused = true)]
-async fn cached_instances_outlast_the_partial_answers_of_rebuilt_servers() {
-    let rig = LookupFixture::start();
-    let all = format!("[{},{}]", row("n1", "web"), row("n2", "web"));
-    let first = format!("[{}]", row("n1", "web"));
-    rig.servers.answer(50, &all);
-    rig.get(stale("web")).await;
-
-    rig.servers.behavior.send_replace(ServerBehavior::Partial(first.clone()));
-    let current = LookupRequest { consistency: Consistency::Default, ..stale("web") };
-    assert_eq!(rig.get(current).await.0, first, "this caller does not accept the cache");
-    assert_eq!(rig.get(stale("web")).await.0, all);
-    assert_eq!(rig.get(stale("db")).await.0, first, "nothing better is cached");
-
-    rig.servers.answer(3, &first);
-    assert_eq!(rig.get(stale("web")).await.0, first);
 }
 
 #[tokio::test(start_paused = true)]

@@ -76,11 +76,6 @@ fn configured(setting: Option<&Text>) -> IndexedKeys {
 #[derive(Debug)]
 pub(super) struct KeySelection {
     pub(super) current: IndexedKeys,
-    /// Whether the last change has replaced a valid primary key by one that is not later. This node may have had that key
-    /// until then, if it has missed its removal.
-    pub(super) is_reverted: bool,
-    /// Whether the servers have ever had the keys of this node. Otherwise its own setting may be the outdated one.
-    was_valid: bool,
     /// The setting `encrypt`.
     setting: Option<Text>,
     /// Since when the servers have an earlier index.
@@ -89,13 +84,7 @@ pub(super) struct KeySelection {
 
 impl KeySelection {
     pub(super) fn new(current: IndexedKeys, setting: Option<Text>) -> Self {
-        Self {
-            was_valid: current.index > 0,
-            current,
-            is_reverted: false,
-            setting,
-            earlier_since: None,
-        }
+        Self { current, setting, earlier_since: None }
     }
 
     /// Takes the keys that a server reports into account.
@@ -108,7 +97,6 @@ impl KeySelection {
         let valid = self.valid_keys(reported, contact);
         if valid == self.current {
             self.earlier_since = None;
-            self.was_valid = true;
             return Selected::Current;
         }
         let is_earlier = reported.index < self.current.index || reported.keys.is_empty();
@@ -122,10 +110,6 @@ impl KeySelection {
             }
         }
         self.earlier_since = None;
-        self.is_reverted = self.was_valid
-            && valid.index <= self.current.index
-            && valid.keys.first() != self.current.keys.first();
-        self.was_valid = true;
         self.current = valid;
         Selected::Reported
     }
@@ -257,31 +241,6 @@ mod tests {
         let setting = keys(0, &["setting"]);
         assert_eq!(selected(&current, &unknown, Unreached), [current, setting.clone()]);
         assert_eq!(selected(&setting, &unknown, Unreached)[1], setting);
-    }
-
-    #[test]
-    fn an_earlier_primary_key_counts_as_reverted() {
-        for (current, rebuilt, expected) in [
-            (keys(9, &["b"]), keys(0, &["a"]), true),
-            (keys(8, &["b", "a"]), keys(0, &["a"]), true),
-            (keys(9, &["b"]), keys(0, &["b"]), false),
-            (keys(0, &["b"]), keys(0, &["a"]), false),
-        ] {
-            let mut selection = KeySelection::new(current, None);
-            let start = Instant::now();
-            for now in [start, start + EARLIER_INDEX_AFTER] {
-                selection.consider(&rebuilt, Unreached, now);
-            }
-            assert_eq!((selection.current, selection.is_reverted), (rebuilt, expected));
-        }
-    }
-
-    #[test]
-    fn a_key_from_the_setting_is_reverted_once_the_servers_have_had_it() {
-        let mut selection = KeySelection::new(keys(0, &["b"]), None);
-        selection.consider(&keys(0, &["b"]), Reached, Instant::now());
-        selection.consider(&keys(0, &["a"]), Unreached, Instant::now());
-        assert!(selection.is_reverted);
     }
 
     #[test]

@@ -131,7 +131,8 @@ impl LinkClientFixture {
         let client = endpoint(&authority, me, Arc::new(ClientLinkService));
         let (pool, publisher, commands) = pool::channel();
         publisher.publish(servers.iter().map(|(name, e)| member(name, e.local_addr())).collect());
-        let (rpc_client, run) = LinkRpcClient::new(dc(), client, pool, None, 7);
+        let (rpc_client, run) =
+            LinkRpcClient::new(dc(), client, pool, ClusterMemory::open(dc(), None), 7);
         tokio::spawn(run);
         let changes = rpc_client.0.update_members();
         rpc_client.0.apply_changes(changes).await;

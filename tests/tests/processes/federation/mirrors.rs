@@ -152,6 +152,7 @@ async fn mirrors_survive_leader_failure_and_follow_a_rebuilt_datacenter() {
     let agent = cluster.servers("dc2")[0];
     let source = cluster.agents[agent].client();
     register(&source, "10.9.0.1").await;
+    assert!(source.kv_put("config/old", "1").await.unwrap());
     let leader = cluster.leader("dc1", None).await;
     let rest: Vec<usize> =
         cluster.servers("dc1").into_iter().filter(|server| *server != leader).collect();
@@ -171,7 +172,7 @@ async fn mirrors_survive_leader_failure_and_follow_a_rebuilt_datacenter() {
     std::fs::remove_dir_all(cluster.agents[agent].data_dir()).unwrap();
     cluster.run(agent).await;
     let source = cluster.agents[agent].client();
-    // The mirror keeps the old data until agents have registered their services again.
+    // The mirror keeps the old data until dc2 is restored, or accepted as empty.
     until(timeouts::CHANGE, "dc1 detects that dc2 was rebuilt", async || {
         let logs = rest.iter().map(|server| cluster.agents[*server].full_log());
         let matches = logs.into_iter().any(|log| log.contains("datacenter was rebuilt"));
@@ -188,8 +189,26 @@ async fn mirrors_survive_leader_failure_and_follow_a_rebuilt_datacenter() {
         .await;
     }
     register(&source, "10.9.0.3").await;
+    assert!(source.kv_put("config/new", "2").await.unwrap());
+    let client = cluster.agents[rest[0]].client();
+    until(timeouts::CHANGE, "the mirror has the new and the missing nodes", async || {
+        let found = get(&client, "/v1/catalog/service/web?dc=dc2&stale").await?.text();
+        if found.contains("10.9.0.3") && found.contains("10.9.0.1") { Ok(()) } else { Err(found) }
+    })
+    .await;
+    for (key, value) in [("new", "2"), ("old", "1")] {
+        until(timeouts::RECOVERY, "dc2 or the mirror has the key", async || {
+            let found =
+                get(&client, &format!("/v1/kv/config/{key}?dc=dc2&stale&raw")).await?.text();
+            if found == value { Ok(()) } else { Err(found) }
+        })
+        .await;
+    }
+
+    source.put("/v1/operator/accept/empty-state", "").await.unwrap().ok().unwrap();
     for server in &rest {
-        let found = wait_for_mirror(&cluster.agents[*server].client(), &source, WEB).await;
+        let client = cluster.agents[*server].client();
+        let found = wait_for_mirror(&client, &source, "/v1/catalog/service/web").await;
         assert!(!found.text().contains("10.9.0.1"), "{}", found.text());
     }
 }

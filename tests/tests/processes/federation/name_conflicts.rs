@@ -240,6 +240,7 @@ async fn rebuilt_datacenter_rejoins_with_new_servers_data_and_ca() {
         if matches { Ok(()) } else { Err(format!("{found:?}")) }
     })
     .await;
+    client.put("/v1/operator/accept/empty-state?dc=dc2", "").await.unwrap().ok().unwrap();
     until(timeouts::RECOVERY, "the key is mirrored", async || {
         let mirrored = client.get(&format!("/v1/kv/{KEY}?dc=dc2&stale")).await;
         let mirrored = mirrored.map_err(|error| format!("{error:#}"))?;

@@ -33,17 +33,6 @@ impl Rotation {
         rotation
     }
 
-    /// Returns the keys that the leader has stored.
-    fn stored_keys(&self) -> Vec<Text> {
-        let state = self.cluster.leader().and_then(|leader| self.cluster.state(leader));
-        state.map(|state| state.gossip_keys().shared().keys.0).unwrap_or_default()
-    }
-
-    fn keep_running(&mut self, time: Duration) {
-        let end = self.cluster.now() + time;
-        self.run_until("the members stay alive", |it| it.cluster.now() >= end);
-    }
-
     /// Checks that the settled nodes get a key, stay alive, and then send no more clear text.
     fn expect_encryption(&mut self) {
         self.run_until("all nodes have a key", |it| {

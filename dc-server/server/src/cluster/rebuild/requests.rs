@@ -1,11 +1,13 @@
-//! Records a rebuild, and ends the warnings that an operator accepts. Only the leader answers these requests.
+//! Tells agents about a rebuild, and ends the warnings that an operator accepts.
 
-use api::rpc::{
-    Answer, RpcRequest,
-    rebuild::{AcceptableWarning, ClusterSize},
+use api::{
+    catalog::Text,
+    rpc::{
+        Answer, RpcRequest,
+        rebuild::{AcceptableWarning, RebuildStatus},
+    },
 };
 use state::{ApplyResult, WriteOp, rebuild::RebuildStep};
-use tracing::warn;
 use wan_federation::health::timeline::TimelineEventKind;
 
 use crate::{
@@ -15,20 +17,19 @@ use crate::{
 };
 
 impl ClusterRequests {
-    pub(crate) async fn begin_rebuild(
+    pub(crate) async fn rebuild_status(
         &self,
         request: &RpcRequest,
-        earlier: ClusterSize,
+        instances: &[(Text, Text)],
     ) -> Result<Answer, RetryReason> {
-        let op = WriteOp::AdvanceRebuild { step: RebuildStep::Begin(earlier) };
-        let is_new = self.context.raft.view().load().rebuild().is_none();
-        self.context.write(request, &op, None).await?;
-        if is_new {
-            warn!(
-                "this cluster replaces an earlier one of the datacenter: restore a snapshot, or run `causeway operator accept empty-state`"
-            );
-        }
-        Ok(json(&is_new))
+        let context = &self.context;
+        context.confirm_unless_stale(request).await?;
+        let state = context.raft.view().load();
+        let is_rebuilt = context
+            .rebuild(request.known_cluster)
+            .is_some_and(|rebuild| rebuild.awaits_restore || context.is_new_cluster(&state));
+        let states = instances.iter().map(|(node, id)| state.catalog().instance_state(node, id));
+        Ok(json(&RebuildStatus { is_rebuilt, instances: states.collect() }))
     }
 
     /// Answers `false` if the datacenter does not have the warning.
@@ -42,10 +43,10 @@ impl ClusterRequests {
             let applied = context.write(request, &op, None).await;
             applied.map(|applied| applied == ApplyResult::Done(true))
         };
-        let advance = |step| write(WriteOp::AdvanceRebuild { step });
         let has_ended = match warning {
-            AcceptableWarning::EmptyState => advance(RebuildStep::AcceptEmptyState).await?,
-            AcceptableWarning::GossipKey => advance(RebuildStep::AcceptGossipKey).await?,
+            AcceptableWarning::EmptyState => {
+                write(WriteOp::AdvanceRebuild { step: RebuildStep::AcceptEmptyState }).await?
+            }
             AcceptableWarning::MergedTokens => write(WriteOp::AcceptMergedTokens {}).await?,
             AcceptableWarning::JoinedRecords => joining::accept(context, request).await?,
         };

@@ -18,7 +18,7 @@ use primitives::{
     series::{Counter, Gauge},
 };
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use state::ReplicatedState;
+use state::{ReplicatedState, catalog::Catalog, kv::KvTable};
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep_until},
@@ -31,7 +31,7 @@ use wan_federation::Federation;
 use super::{
     Mirror, Mirrors,
     batch::{BatchDecodeError, ReplicationBatch},
-    publish_to, rebuilt,
+    publish_to,
     replica::{BatchMismatch, BatchOutcome, Replica, WakeScope},
     source::MirrorSource,
 };
@@ -87,16 +87,23 @@ struct MirrorTask {
     last_update: Duration,
     /// When the complete state of the replica was last known to be current.
     replica_as_of: Duration,
-    /// Set while the state of a rebuilt datacenter cannot stand alone.
-    rebuild: Option<Rebuild>,
+    /// The last state from before a rebuild, while the new state is partial. It only keeps the nodes that are still missing.
+    previous: Option<PreviousState>,
     metrics: MirrorMetrics,
 }
 
-struct Rebuild {
-    since: Instant,
-    /// The last state from before, and when it was current ([`Mirror::as_of_us`]).
-    previous: ReplicatedState,
-    previous_as_of_us: u64,
+struct PreviousState {
+    catalog: Catalog,
+    kv: KvTable,
+}
+
+/// What a response says about the state of the datacenter.
+#[derive(Clone, Copy)]
+struct SourceStatus {
+    /// When the state was current ([`Mirror::time_of`]).
+    as_of: Duration,
+    has_leader: bool,
+    is_partial: bool,
 }
 
 /// The result of one request for changes.
@@ -183,7 +190,7 @@ impl MirrorPuller {
             lagging: false,
             last_update: Duration::ZERO,
             replica_as_of: Duration::ZERO,
-            rebuild: None,
+            previous: None,
             metrics: MirrorMetrics::resolve(dc),
         }
     }
@@ -281,9 +288,9 @@ impl MirrorTask {
             }
         }
 
-        self.mirror.is_partial.store(meta.partial, Ordering::Relaxed);
         let has_leader = meta.known_leader.unwrap_or_default();
-        let outcome = self.apply(batch, direct, (as_of, has_leader))?;
+        let status = SourceStatus { as_of, has_leader, is_partial: meta.partial };
+        let outcome = self.apply(batch, direct, status)?;
         if direct {
             self.lagging = matches!(outcome, BatchOutcome::Behind) || meta.last_contact > LAG_MAX;
         }
@@ -301,13 +308,14 @@ impl MirrorTask {
         })
     }
 
-    /// Applies a batch that was current at `as_of`, and publishes the result.
+    /// Applies a batch, and publishes the result.
     fn apply(
         &mut self,
         batch: ReplicationBatch,
         direct: bool,
-        (as_of, has_leader): (Duration, bool),
+        status: SourceStatus,
     ) -> Result<BatchOutcome, BatchMismatch> {
+        let as_of = status.as_of;
         if !batch.behind {
             self.last_update = self.mirror.time_of(Instant::now());
         } else if as_of > self.last_update {
@@ -323,12 +331,15 @@ impl MirrorTask {
         let apply = || self.replica.apply(batch, as_of);
         let mut outcome = if is_page { in_place(apply) } else { apply() }?;
         match &mut outcome {
-            BatchOutcome::Unchanged { as_of } => self.publish(None, direct, (*as_of, has_leader)),
+            BatchOutcome::Unchanged { as_of } => {
+                self.publish(None, direct, SourceStatus { as_of: *as_of, ..status });
+            }
             BatchOutcome::Complete { as_of, wake, .. } => {
-                self.publish(Some(std::mem::take(wake)), direct, (*as_of, has_leader));
+                let status = SourceStatus { as_of: *as_of, ..status };
+                self.publish(Some(std::mem::take(wake)), direct, status);
             }
             // The age stays that of the keys.
-            BatchOutcome::NewCatalog if self.rebuild.is_none() => {
+            BatchOutcome::NewCatalog if self.previous.is_none() => {
                 self.mirror.publish(self.replica.state(), WakeScope::All);
             }
             BatchOutcome::NewCatalog | BatchOutcome::More | BatchOutcome::Behind => {}
@@ -336,71 +347,55 @@ impl MirrorTask {
         Ok(outcome)
     }
 
-    /// Publishes the replica if it has changed, and records when it was current and whether there
-    /// was a leader.
-    fn publish(
-        &mut self,
-        wake: Option<WakeScope>,
-        direct: bool,
-        (as_of, has_leader): (Duration, bool),
-    ) {
+    /// Publishes the replica if it has changed, and records the status of the datacenter.
+    fn publish(&mut self, wake: Option<WakeScope>, direct: bool, status: SourceStatus) {
+        let SourceStatus { as_of, has_leader, is_partial } = status;
         self.replica_as_of = self.replica_as_of.max(as_of);
-        let is_replaced = wake == Some(WakeScope::Replaced);
-        let is_newly_replaced = is_replaced && self.rebuild.is_none();
-        if is_newly_replaced {
-            self.rebuild = Some(Rebuild {
-                since: Instant::now(),
-                previous: ReplicatedState::clone(&self.mirror.view.load()),
-                previous_as_of_us: self.mirror.as_of_us.load(Ordering::Relaxed),
-            });
+        if is_partial {
+            self.publish_partial(wake);
+        } else {
+            let wake =
+                if self.previous.take().is_some() { Some(WakeScope::Replaced) } else { wake };
+            if let Some(wake) = wake {
+                self.mirror.publish(self.replica.state(), wake);
+            }
+            self.mirror.is_partial.store(false, Ordering::Relaxed);
+            self.mirror.keys_as_of_us.store(0, Ordering::Relaxed);
         }
 
-        match (self.rebuild.take(), wake) {
-            (None, None) => {}
-            (None, Some(wake)) => self.mirror.publish(self.replica.state(), wake),
-            (Some(rebuild), wake) => self.publish_rebuilt(rebuild, wake),
-        }
-        if is_newly_replaced && self.rebuild.is_some() {
-            info!(dc = %self.dc, "datacenter was rebuilt; serving its last known services until they are registered again");
-        }
-        if direct || self.rebuild.is_some() {
-            self.mirror.may_be_ahead.store(self.rebuild.is_some(), Ordering::Relaxed);
+        if direct {
+            self.mirror.may_be_ahead.store(false, Ordering::Relaxed);
         }
         self.mirror.confirm(as_of, has_leader);
-        debug_assert!(
-            self.rebuild.is_some() || self.mirror.keys_as_of_us.load(Ordering::Relaxed) == 0,
-            "keys only have an age of their own during a rebuild"
-        );
     }
 
-    /// Publishes the replica together with what it lacks of the previous state, or ends that if it lacks little.
-    fn publish_rebuilt(&mut self, rebuild: Rebuild, wake: Option<WakeScope>) {
-        let Mirror { view, exact, keys_as_of_us, is_partial, .. } = &*self.mirror;
-        let state = self.replica.state();
-        if let Some(wake) = &wake {
-            publish_to(exact, state.clone(), wake);
+    /// Publishes the replica of a rebuilt datacenter. Lookups also see what it lacks of the previous state.
+    fn publish_partial(&mut self, wake: Option<WakeScope>) {
+        let Mirror { view, exact, as_of_us, keys_as_of_us, is_partial, .. } = &*self.mirror;
+        let is_replaced = wake == Some(WakeScope::Replaced);
+        if is_replaced && self.previous.is_none() {
+            info!(dc = %self.dc, "datacenter was rebuilt; serving its last known services until they are registered again");
+            let state = view.load();
+            let catalog = state.catalog().clone();
+            self.previous = Some(PreviousState { catalog, kv: state.kv().clone() });
+            if !is_partial.load(Ordering::Relaxed) {
+                keys_as_of_us.store(as_of_us.load(Ordering::Relaxed), Ordering::Relaxed);
+            }
         }
-        let is_over = !is_partial.load(Ordering::Relaxed)
-            && rebuild.since.elapsed() >= rebuilt::KEEP_PREVIOUS_MAX;
-        if is_over || rebuilt::is_complete(&rebuild.previous, &state) {
-            view.replace(state);
-            keys_as_of_us.store(0, Ordering::Relaxed);
-            return;
-        }
+        is_partial.store(true, Ordering::Relaxed);
 
-        if let Some(wake) = wake {
-            let lacks_keys = rebuilt::lacks_keys(&rebuild.previous, &state);
-            keys_as_of_us
-                .store(if lacks_keys { rebuild.previous_as_of_us } else { 0 }, Ordering::Relaxed);
-            let completed = in_place(|| rebuilt::complete(&rebuild.previous, &state));
-            // A node that has returned may lack services, which the changes of the replica do not name.
-            publish_to(
-                view,
-                completed,
-                if wake == WakeScope::Replaced { &wake } else { &WakeScope::All },
-            );
-        }
-        self.rebuild = Some(rebuild);
+        let Some(wake) = wake else { return };
+        let state = self.replica.state();
+        let Some(previous) = &mut self.previous else { return self.mirror.publish(state, wake) };
+        let catalog = in_place(|| state.catalog().with_missing_nodes(&mut previous.catalog));
+        let applied = state.applied().max(previous.kv.index());
+        let kv = previous.kv.clone();
+        let completed =
+            ReplicatedState::from_parts(applied, state.clock(), kv, catalog, Default::default());
+
+        publish_to(exact, state, &wake);
+        // A node that has returned may lack services, which the changes of the replica do not name.
+        publish_to(view, completed, if is_replaced { &wake } else { &WakeScope::All });
     }
 
     fn question(&mut self, now: Instant, wait: Duration) -> RpcRequest {

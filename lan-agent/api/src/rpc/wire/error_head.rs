@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use topology::Datacenter;
 
 use super::HEAD_LEN_MAX;
-use crate::error::{self, RpcError};
+use crate::{
+    error::{self, RpcError},
+    rpc::rebuild::LostRecords,
+};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ErrorHead<'a> {
@@ -23,6 +26,9 @@ pub(super) struct ErrorHead<'a> {
     /// report the error as busy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) retry_after_ms: Option<u64>,
+    /// Set if the datacenter has no server that knows the answer, because it was rebuilt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lost: Option<LostRecords>,
 }
 
 /// Error numbers. Never reuse one.
@@ -57,6 +63,16 @@ impl<'a> ErrorHead<'a> {
             RpcError::NoServer { dc, reason } => {
                 (kind::NO_SERVER, reason.as_str(), Some(dc.clone()))
             }
+            RpcError::Rebuilt { dc, lost } => {
+                return ErrorHead {
+                    kind: kind::NO_SERVER,
+                    text: error.to_string().into(),
+                    dc: Some(dc.clone()),
+                    no_effect: true,
+                    retry_after_ms: None,
+                    lost: Some(*lost),
+                };
+            }
             RpcError::NotPrimary(text) => (kind::NOT_PRIMARY, text.as_str(), None),
             RpcError::Disconnected(text) => (kind::DISCONNECTED, text.as_str(), None),
             RpcError::Deadline(text) => (kind::DEADLINE, text.as_str(), None),
@@ -69,7 +85,7 @@ impl<'a> ErrorHead<'a> {
             RpcError::RateLimited { retry_after, .. } => Some(duration::millis(*retry_after)),
             _ => None,
         };
-        ErrorHead { kind, text, dc, no_effect, retry_after_ms }
+        ErrorHead { kind, text, dc, no_effect, retry_after_ms, lost: None }
     }
 
     pub(super) fn into_error(self) -> RpcError {
@@ -86,7 +102,10 @@ impl<'a> ErrorHead<'a> {
             (kind::NO_LEADER, _) => RpcError::NoLeader,
             (kind::OUTCOME_UNKNOWN, _) => RpcError::OutcomeUnknown,
             (kind::NO_PATH, Some(dc)) => RpcError::NoPath { dc, reason: text },
-            (kind::NO_SERVER, Some(dc)) => RpcError::NoServer { dc, reason: text },
+            (kind::NO_SERVER, Some(dc)) => match self.lost {
+                Some(lost) => RpcError::Rebuilt { dc, lost },
+                None => RpcError::NoServer { dc, reason: text },
+            },
             (kind::NOT_PRIMARY, _) => RpcError::NotPrimary(text),
             (kind::DISCONNECTED, _) => RpcError::Disconnected(text),
             (kind::DEADLINE, _) => RpcError::Deadline(text),

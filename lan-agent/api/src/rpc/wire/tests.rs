@@ -272,7 +272,8 @@ fn unknown_errors_keep_their_text_and_effect() {
         (false, RpcError::Failed("moon phase".to_owned())),
     ] {
         let text = "moon phase".into();
-        let error = ErrorHead { kind: 999, text, dc: None, no_effect, retry_after_ms: None };
+        let error =
+            ErrorHead { kind: 999, text, dc: None, no_effect, retry_after_ms: None, lost: None };
         let bytes = encode_head(&ReplyHead { answer: None, error: Some(error) }, 0).into();
         assert_eq!(decode_reply(bytes), Err(expected));
     }

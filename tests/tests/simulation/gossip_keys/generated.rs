@@ -145,6 +145,8 @@ fn agents_follow_rebuilt_servers_to_their_key() {
         rotation.settled.clear();
         (0..SERVERS).for_each(|server| rotation.cluster.rebuild(server));
         (0..SERVERS).for_each(|server| rotation.cluster.start(server));
+        // Until an agent has the new key, it can take the lost or the new servers for alive, and then mark them as failed.
+        rotation.cluster.run(STEP_MAX / 2);
         rotation.wait_for_return(0..LATE);
         rotation.expect_encryption();
         assert_ne!(rotation.stored_keys(), before);

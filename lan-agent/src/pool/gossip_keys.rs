@@ -63,7 +63,7 @@ const INDEX_TAG: &str = "gossip_keys";
 /// Interval for comparing the keys of this node with those of the servers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval grows while no server confirms the keys, so that many such agents do not load the servers.
+/// The interval grows while no server is connected or confirms the keys, so that many such agents do not load the servers.
 const CHECK_BACKOFF: Backoff = Backoff::new(CHECK_INTERVAL, Duration::from_secs(15));
 
 /// Timeout for asking a server, including the connection.
@@ -118,15 +118,19 @@ pub fn announced_index(node: &MemberProfile) -> u64 {
     node.tags.get(INDEX_TAG).and_then(|index| index.parse().ok()).unwrap_or_default()
 }
 
-/// Returns whether a node has no keys, and can switch to one without being lost. Versions before 0.7.0 cannot.
-pub fn awaits_first_key(node: &MemberProfile) -> bool {
+/// Returns whether a node can switch to a generated key without being lost. Versions before 0.7.0 cannot while they have no key.
+pub fn follows_first_key(node: &MemberProfile) -> bool {
+    node.tags.contains_key(INDEX_TAG)
+}
+
+pub(super) fn awaits_first_key(node: &MemberProfile) -> bool {
     node.tags.get(INDEX_TAG).is_some_and(|index| index == "0")
 }
 
 /// Returns whether live members lack the first key, and none keeps the servers from generating it.
 pub(super) fn is_switching(members: &[PoolMember]) -> bool {
     let alive = || members.iter().filter(|member| member.is_alive()).map(|member| &member.profile);
-    alive().any(awaits_first_key) && alive().all(|node| node.tags.contains_key(INDEX_TAG))
+    alive().any(awaits_first_key) && alive().all(follows_first_key)
 }
 
 /// What the task needs.
@@ -202,6 +206,7 @@ impl KeyUpdater {
             let pause = CHECK_BACKOFF.delay(self.unresolved.saturating_add(1));
             let jitter = self.rng.random_range(0.75..1.25);
             let next_check = Instant::now() + pause.mul_f64(jitter);
+            let connected_check = Instant::now() + self.config.pool.poll_interval(CHECK_INTERVAL);
             while Instant::now() < next_check {
                 let tick = next_check.min(Instant::now() + api::poll::delay(CHECK_INTERVAL));
                 tokio::select! {
@@ -211,6 +216,10 @@ impl KeyUpdater {
                     () = sleep_until(tick) => {}
                 }
                 self.announce_new_cluster().await;
+                // Servers that get the requests of this node but not its gossip soon mark it as failed.
+                if Instant::now() >= connected_check && self.is_connected() {
+                    break;
+                }
             }
             members.borrow_and_update();
             self.unresolved = match self.check().await {
@@ -222,6 +231,10 @@ impl KeyUpdater {
                 let _unchanged = timeout(CHECK_BACKOFF.max(), members.changed()).await;
             }
         }
+    }
+
+    fn is_connected(&self) -> bool {
+        self.config.link.paths().iter().any(|path| path.is_up())
     }
 
     fn has_keys(&self) -> bool {

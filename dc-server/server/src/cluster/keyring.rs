@@ -25,7 +25,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use lan_agent::pool::{
     encryption::{KeyRing, is_generated},
     gossip_keys::{
-        KeySource, KeysInUse, ServerCluster, announced_index, awaits_first_key, files::KnownServer,
+        KeySource, KeysInUse, ServerCluster, announced_index, files::KnownServer, follows_first_key,
     },
 };
 use parking_lot::Mutex;
@@ -292,7 +292,7 @@ impl Keyring {
         let state = self.context.raft.view().load();
         let mut alive = members.iter().filter(|member| member.is_alive());
         // A server that has just started does not know all members yet.
-        alive.all(|member| awaits_first_key(&member.profile))
+        alive.all(|member| follows_first_key(&member.profile))
             && deregister_absent(&members, state.catalog()).next().is_none()
     }
 

@@ -14,7 +14,7 @@
 //! | --- | --- |
 //! | a later index | the reported keys |
 //! | an earlier index | the reported keys after [`EARLIER_INDEX_AFTER`]. A server that has just started may be behind for a moment; servers that were rebuilt stay behind |
-//! | another generated key | the reported keys at once, if its own do not reach the servers. A cluster generates only one key, so the servers were rebuilt |
+//! | another generated key | the reported keys at once. A cluster generates only one key, so the servers were rebuilt |
 //! | the same index with other keys | the reported keys, if its own do not reach the servers |
 //! | no keys (earlier versions, or gossip is not encrypted) | its own keys, if they reach the servers, otherwise the setting |
 //!
@@ -94,15 +94,15 @@ impl KeySelection {
         contact: ServerContact,
         now: Instant,
     ) -> Selected {
-        let valid = self.valid_keys(reported, contact);
+        let is_rebuilt = is_generated(&reported.keys)
+            && is_generated(&self.current.keys)
+            && reported.keys.first() != self.current.keys.first();
+        let valid = if is_rebuilt { reported.clone() } else { self.valid_keys(reported, contact) };
         if valid == self.current {
             self.earlier_since = None;
             return Selected::Current;
         }
         let is_earlier = reported.index < self.current.index || reported.keys.is_empty();
-        let is_rebuilt = is_generated(&valid.keys)
-            && is_generated(&self.current.keys)
-            && valid.keys.first() != self.current.keys.first();
         if is_earlier && !is_rebuilt {
             let since = *self.earlier_since.get_or_insert(now);
             if now.duration_since(since) < EARLIER_INDEX_AFTER {
@@ -211,7 +211,7 @@ mod tests {
         let old = keys(9, &["CausewayA", "b"]);
         let rebuilt = keys(3, &["CausewayB"]);
         assert_eq!(selected(&old, &rebuilt, Unreached)[0], rebuilt);
-        assert_eq!(selected(&old, &rebuilt, Reached)[1], old);
+        assert_eq!(selected(&old, &rebuilt, Reached)[0], rebuilt, "they only look alive");
         let behind = keys(3, &["CausewayA"]);
         assert_eq!(selected(&old, &behind, Unreached)[0], old);
     }

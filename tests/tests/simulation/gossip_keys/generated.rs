@@ -8,6 +8,7 @@ use api::{
 };
 use lan_agent::pool::encryption::is_generated;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use topology::{MemberStatus, NodeRole};
 
 use super::{AGENTS, NEW_KEY, Rotation, SERVERS, STEP_MAX};
 
@@ -150,5 +151,32 @@ fn agents_follow_rebuilt_servers_to_their_key() {
         rotation.wait_for_return(0..LATE);
         rotation.expect_encryption();
         assert_ne!(rotation.stored_keys(), before);
+    }
+}
+
+#[test]
+fn rebuilt_servers_do_not_take_agents_with_the_earlier_key_for_failed() {
+    for seed in seeds::of(1..3) {
+        let mut rotation = Rotation::start_without_key(seed);
+        rotation.settled.clear();
+        (0..SERVERS).for_each(|server| rotation.cluster.rebuild(server));
+        rotation.cluster.run(STEP_MAX);
+        (0..SERVERS).for_each(|server| rotation.cluster.start(server));
+        rotation.cluster.run(Duration::from_secs(1));
+        // As with a client agent in `retry_join` of the new servers.
+        let pool = rotation.cluster.pool(0).unwrap();
+        let agent = format!("{}:8301", rotation.cluster.host(SERVERS));
+        rotation.cluster.spawn(0, async move { pool.join(vec![agent]).await });
+
+        let end = rotation.cluster.now() + STEP_MAX / 2;
+        rotation.run_until("the agents stay alive", |it| {
+            let members = it.cluster.pool(0).unwrap().members();
+            let mut agents =
+                members.iter().filter(|member| member.profile.role == NodeRole::Client);
+            let failed = agents.find(|member| member.status == MemberStatus::Failed);
+            assert_eq!(failed.map(|member| &member.profile.name), None);
+            it.cluster.now() >= end
+        });
+        rotation.wait_for_return(0..LATE);
     }
 }

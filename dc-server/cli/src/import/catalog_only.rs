@@ -12,6 +12,7 @@
 
 use std::{io::Write, time::Duration};
 
+use answers::failure::Failure;
 use anyhow::{Context, ensure};
 use api::catalog::LEASE_TIME;
 use bytes::Bytes;
@@ -129,8 +130,12 @@ async fn versions(cluster: &mut Cluster) -> anyhow::Result<Vec<u64>> {
     for path in INDEXED_LISTS {
         let response = cluster.get(path).await?;
         let index = response.number("x-consul-index").unwrap_or_default();
-        let body = response.ok().with_context(|| format!("cannot read from {}", cluster.name))?;
-        versions.extend([index, body.len() as u64]);
+        // Rebuilt servers fail instead of giving an empty list, and need the copy most.
+        if response.failure() != Some(Failure::Rebuilt) {
+            let body =
+                response.ok().with_context(|| format!("cannot read from {}", cluster.name))?;
+            versions.extend([index, body.len() as u64]);
+        }
     }
     Ok(versions)
 }

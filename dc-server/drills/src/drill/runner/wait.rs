@@ -109,6 +109,7 @@ impl DrillRunner<'_> {
                     self.live.health_since(dc, &[Health::Healthy], |_| true)?;
                 }
                 self.live.services_reachable_since(since, |_| true)?;
+                self.accept_empty_states().await.map_err(|missing| vec![missing])?;
                 let missing = self.federation.not_ready(&self.http).await.into_iter();
                 let missing = missing.chain(self.unanswered_probe(&datacenters).await);
                 let missing: Vec<String> = missing.collect();
@@ -215,6 +216,16 @@ impl DrillRunner<'_> {
             }
         }
         Ok(self.start.elapsed())
+    }
+
+    /// Does what the operator of an erased datacenter does, because a drill has no backup.
+    async fn accept_empty_states(&self) -> Result<(), String> {
+        let agent = self.targets.agents.first().ok_or("there is no agent")?.http;
+        for dc in self.faults.iter().flat_map(|fault| &fault.affected.erased) {
+            let path = format!("/v1/operator/accept/empty-state?dc={dc}");
+            json::<bool>(self.http.put(agent, &path, "", PROBE_TIMEOUT).await)?;
+        }
+        Ok(())
     }
 
     /// Returns an agent that gets no response from a datacenter.

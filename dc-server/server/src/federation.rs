@@ -8,12 +8,13 @@
 //! mirror/       local copies of the catalogs of other datacenters
 //! primary/      promotion of the primary datacenter
 //! removal       removed datacenters, on disk; roster: the addresses of remote servers, on disk
-//! lost_members  the members of lost datacenters, on disk
+//! lost_members  the members of lost datacenters, on disk; known_clusters: the first cluster of each datacenter, on disk
 //! coordinates   distances between the datacenters
 //! ```
 
 pub(crate) mod coordinates;
 mod diagnosis;
+pub mod known_clusters;
 pub mod lost_members;
 pub mod mirror;
 pub mod primary;

@@ -21,7 +21,7 @@ use server::{
         returns::survey::Surveyor, signals::task::SignalRecorder,
     },
     federation::{
-        lost_members,
+        known_clusters, lost_members,
         mirror::{self, MIRRORS_TAG, Mirrors, policy::StalenessLimits, task::MirrorPuller},
         primary::task::PromotionTask,
         removal::RemovalStore,
@@ -173,6 +173,8 @@ pub(super) fn tasks(
         )));
         tasks.push(Box::pin(coordinator.run()));
         tasks.push(Box::pin(context.clone().exchange_actions()));
+        let data_dir = config.data_dir.clone();
+        tasks.push(Box::pin(known_clusters::run(context.clone(), federation.clone(), data_dir)));
 
         if config.federation.mirrors {
             let puller = MirrorPuller {

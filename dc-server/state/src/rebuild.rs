@@ -24,6 +24,7 @@ pub struct RebuildRecord {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredRebuild")]
 pub struct Rebuild {
     /// The most that anyone has reported about the earlier cluster.
     pub earlier: EarlierCluster,
@@ -51,10 +52,28 @@ pub enum RebuildStep {
     GlobalRecords(GlobalRecords),
     /// Declares that the present state is complete.
     AcceptEmptyState,
-    /// This step and the next two have no effect. Logs of 0.6.0 contain them.
+    /// Only logs of 0.6.0 contain this step and the next two.
     Agents(String),
     RevertGossipKey,
     AcceptGossipKey,
+}
+
+#[derive(Deserialize)]
+struct StoredRebuild {
+    earlier: EarlierCluster,
+    global_records: GlobalRecords,
+    awaits_restore: bool,
+    /// Only in snapshots of 0.6.0.
+    #[serde(default)]
+    agents: String,
+}
+
+impl From<StoredRebuild> for Rebuild {
+    fn from(
+        StoredRebuild { earlier, global_records, awaits_restore, agents }: StoredRebuild,
+    ) -> Self {
+        Self { earlier, global_records, awaits_restore }.after(RebuildStep::Agents(agents))
+    }
 }
 
 impl ReplicatedState {
@@ -118,6 +137,10 @@ impl Rebuild {
                 self.awaits_restore = false;
                 self.global_records = self.global_records.max(GlobalRecords::Lost);
             }
+            // From then on, 0.6.0 has answered from its new state, and an upgrade must not stop the applications.
+            RebuildStep::Agents(progress) if progress == "registered" => {
+                self.awaits_restore = false
+            }
             RebuildStep::Agents(_)
             | RebuildStep::RevertGossipKey
             | RebuildStep::AcceptGossipKey => {}
@@ -175,27 +198,29 @@ mod tests {
     }
 
     #[test]
-    fn a_rebuild_that_0_6_0_has_stored_continues() {
-        let earlier = json!({ "f": true, "c": 2 });
-        let mut replayed = RebuildRecord::default();
-        for step in [
-            json!({ "begin": earlier }),
-            json!({ "global_records": "copied" }),
-            json!({ "agents": "overdue" }),
-            json!("revert_gossip_key"),
-            json!("accept_gossip_key"),
-        ] {
-            replayed.advance(decode(&step));
-        }
-        assert_eq!(replayed.rebuild.unwrap().lost_records(), Some(LostRecords::Local));
+    fn a_rebuild_of_0_6_0_only_continues_while_its_agents_register() {
+        for (agents, lost) in [("overdue", Some(LostRecords::Local)), ("registered", None)] {
+            let earlier = json!({ "f": true, "c": 2 });
+            let mut replayed = RebuildRecord::default();
+            for step in [
+                json!({ "begin": earlier }),
+                json!({ "global_records": "copied" }),
+                json!({ "agents": agents }),
+                json!("revert_gossip_key"),
+                json!("accept_gossip_key"),
+            ] {
+                replayed.advance(decode(&step));
+            }
+            assert_eq!(replayed.rebuild.unwrap().lost_records(), lost);
 
-        let in_snapshot = json!({ "rebuild": {
-            "earlier": earlier,
-            "global_records": "copied",
-            "agents": "overdue",
-            "awaits_restore": true,
-            "gossip_key": "accepted",
-        }});
-        assert_eq!(decode::<RebuildRecord>(&in_snapshot), replayed);
+            let in_snapshot = json!({ "rebuild": {
+                "earlier": earlier,
+                "global_records": "copied",
+                "agents": agents,
+                "awaits_restore": true,
+                "gossip_key": "accepted",
+            }});
+            assert_eq!(decode::<RebuildRecord>(&in_snapshot), replayed);
+        }
     }
 }

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use topology::Datacenter;
 
-use crate::{
-    error_text::{NO_LEADER, REBUILT, UNKNOWN_TOKEN},
-    rpc::rebuild::LostRecords,
-};
+use crate::error_text::{NO_LEADER, REBUILT, UNKNOWN_TOKEN};
 
 pub(crate) const OUTCOME_UNKNOWN: &str =
     "No cluster leader any more: the write was sent and may have been applied";
@@ -72,6 +70,16 @@ pub enum RpcError {
     /// 500: the server failed, for example because its disk is full.
     #[error("{0}")]
     Failed(String),
+}
+
+/// The records that only the backup of a rebuilt datacenter has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LostRecords {
+    /// Keys, prepared queries, local tokens, and nodes without an agent.
+    Local,
+    /// Also configuration entries and global ACL records, because no other datacenter has sent them.
+    All,
 }
 
 impl RpcError {

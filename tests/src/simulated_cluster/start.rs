@@ -57,6 +57,7 @@ use server::{
         signals::task::SignalRecorder, task::FailoverRecorder,
     },
     federation::{
+        known_clusters,
         mirror::{self, MIRRORS_TAG, Mirrors, task::MirrorPuller},
         primary::task::PromotionTask,
         removal::RemovalStore,
@@ -265,6 +266,7 @@ impl NodeStart {
         tokio::spawn(dispatch.failover.usage.clone().prune_usage());
         tokio::spawn(Surveyor::new(dispatch.failover.usage.clone()).run());
         tokio::spawn(dispatch.context.clone().exchange_actions());
+        tokio::spawn(known_clusters::run(dispatch.context.clone(), federation.clone(), None));
         let (context, client) = parts();
         let mirrors = dispatch.mirrors().clone();
         tokio::spawn(

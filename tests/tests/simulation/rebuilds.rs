@@ -267,6 +267,7 @@ impl Story {
         );
         self.cluster.run(SETTLING_TIME);
 
+        self.write(Method::PUT, "/v1/session/create", json!({ "Name": "early", "NodeChecks": [] }));
         let backup = snapshots::save(|operation| self.call(operation));
         if self.kind != Kind::Single {
             self.write(Method::DELETE, &format!("/v1/acl/token/{REVOKED_ACCESSOR}"), Value::Null);
@@ -293,10 +294,11 @@ impl Story {
         };
         let get =
             |path: &str, query: &[_], expectation| caller(Method::GET, path, query, expectation);
-        let (root, stale, passing) = (("token", ROOT), ("stale", ""), ("passing", ""));
+        let root = ("token", ROOT);
+        let stale = ("stale", "");
         let other_service = &format!("/v1/health/service/only-at-{second}");
         let mut local = vec![
-            get("/v1/health/service/web", &[stale, passing], HealthyInstances),
+            get("/v1/health/service/web", &[stale, ("passing", "")], HealthyInstances),
             get("/v1/query/q/execute", &[stale], HealthyInstances),
             get(other_service, &[("consistent", "")], NeverAbsent),
             get("/v1/kv/config/db", &[root, ("index", "1"), ("wait", "3s")], NeverAbsent),
@@ -402,6 +404,8 @@ impl Story {
         self.run(SETTLING_TIME);
         assert!(!self.warns_of_rebuild());
         assert!(self.facts.lock().known_failure.is_some());
+        let (_, sessions) = self.send(Method::GET, "/v1/session/list", Value::Null);
+        assert!(!sessions.contains("early"), "a lost session is back: {sessions}");
         let unknown = self.send(Method::GET, "/v1/health/service/none", Value::Null);
         assert_eq!(unknown, (200, "[]".into()));
         assert_eq!(self.leader_state().primary().merged_tokens(), []);

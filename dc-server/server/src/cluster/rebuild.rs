@@ -37,11 +37,9 @@ struct RecordSearch {
 impl RebuildTask {
     /// Runs until it is dropped.
     pub async fn run(self) {
-        let Context { raft, history, .. } = &*self.context;
+        let raft = &self.context.raft;
         loop {
             sleep(api::poll::delay(CHECK_INTERVAL)).await;
-            history.retain(&self.context.remote_datacenters());
-
             let Some(rebuild) = raft.view().load().rebuild() else { continue };
             if rebuild.global_records == GlobalRecords::Unknown
                 && raft.is_leader()

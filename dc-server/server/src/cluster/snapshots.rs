@@ -40,6 +40,9 @@ const FORWARD_ATTEMPTS: usize = 3;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Keeps the command that ends sessions far below the size of a Raft log entry.
+const SESSIONS_PER_WRITE: usize = 1024;
+
 pub(crate) struct Snapshots {
     context: Arc<Context>,
     saves: OpenSaves,
@@ -217,8 +220,12 @@ impl Snapshots {
         let RestoreRequest { id, parts, .. } = *wanted;
         let op = WriteOp::RestoreSnapshot { id, parts, scope, now_ms, marks_nodes, notes_sizes };
         let actor = self.context.actor(request);
+        let was_rebuilt = self.context.lost_records(None).is_some();
         let applied = self.context.write(request, &op, epoch).await?;
         let answer = self.restore_answer(&applied)?;
+        if was_rebuilt {
+            self.end_restored_sessions().await?;
+        }
         warn!(global_changes = ?changes.outcome, "restored the state of this datacenter from a snapshot");
         let text = match scope {
             RestoreScope::Primary => "snapshot restored, with its global records",
@@ -227,6 +234,18 @@ impl Snapshots {
         let subject = (&self.context.home, TimelineEventKind::Restore);
         self.context.record_action(&actor, subject, text.to_owned(), "").await;
         Ok(Answer { body: json(&changes).body, ..answer })
+    }
+
+    /// The rebuilt datacenter has told the holders that these sessions have ended, so nobody would release their locks.
+    async fn end_restored_sessions(&self) -> Result<(), RetryReason> {
+        let raft = &self.context.raft;
+        let ids =
+            Vec::from_iter(raft.view().load().sessions().all().map(|session| session.id.clone()));
+        for ids in ids.chunks(SESSIONS_PER_WRITE) {
+            raft.write(LogCommand::new(None, &WriteOp::SessionDestroy { ids: ids.to_vec() }))
+                .await?;
+        }
+        Ok(())
     }
 
     async fn apply_later_revocations(&self) -> Result<(), RetryReason> {

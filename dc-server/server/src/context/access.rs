@@ -134,7 +134,9 @@ impl Context {
         if engine.settings().enabled && !self.raft.ever_contacted() {
             return Err(RpcError::NoLeader);
         }
-        let authorizer = self.authorizer_in(&request.token, dc, request.known_cluster)?;
+        let authorizer = self.authorizer_in(&request.token, dc, request.known_cluster);
+        let authorizer =
+            authorizer.map_err(|error| explain_lost_token(&request.operation, error))?;
         if let Requirement::Permission(permission) = requirement {
             authorizer.require(&permission)?;
         }
@@ -257,4 +259,18 @@ pub(crate) fn check_key_list(
 
 pub(crate) fn sees_all_services(authorizer: &Authorizer) -> bool {
     authorizer.allows_all(Resource::Service, Access::Read)
+}
+
+/// The usual error of a rebuilt datacenter would advise the very command that has failed.
+fn explain_lost_token(operation: &Operation, error: RpcError) -> RpcError {
+    match (operation, error) {
+        (
+            Operation::Snapshot(_) | Operation::AcceptWarning { .. },
+            RpcError::Rebuilt { dc, .. },
+        ) => RpcError::Denied(format!(
+            "{UNKNOWN_TOKEN}: {dc} was rebuilt, and does not know this token. Use a global token of the federation. \
+                 In a single datacenter, create a token with 'causeway acl bootstrap'"
+        )),
+        (_, error) => error,
+    }
 }

@@ -4,7 +4,7 @@
 //! [`Claim::of`] decides this for every operation. It has no wildcard, so a new operation does not compile without a decision.
 
 use api::{
-    catalog::{AnswerFormat, CatalogLookup, LookupSubject},
+    catalog::{CatalogLookup, LookupSubject},
     rpc::{
         Answer, CatalogVerb, KvVerb, Operation as Op, RecordRead, RecordWrite, RpcError,
         RpcRequest, TxnOp,
@@ -222,19 +222,12 @@ impl Claim {
     /// agent, or of a service whose agents are late.
     fn of_lookup(lookup: &CatalogLookup) -> Self {
         match lookup.subject {
-            // Agents compare these with their own services and checks, in order to register them.
-            LookupSubject::NodeServices(_) | LookupSubject::NodeChecks(_)
-                if lookup.format == AnswerFormat::Records =>
-            {
-                Nothing
-            }
-            // Reverse lookups continue at the recursors.
-            LookupSubject::Address(_) => Nothing,
+            // Agents and the Kubernetes controller compare these with their own records, in order to register them again.
+            LookupSubject::NodeServices(_) | LookupSubject::NodeChecks(_) => Nothing,
             LookupSubject::GatewayServices(_) => AbsenceIfEmpty(Global),
             LookupSubject::Nodes
             | LookupSubject::Node(_)
-            | LookupSubject::NodeServices(_)
-            | LookupSubject::NodeChecks(_)
+            | LookupSubject::Address(_)
             | LookupSubject::Services
             | LookupSubject::ServiceSummaries
             | LookupSubject::Service(_)

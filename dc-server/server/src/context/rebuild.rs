@@ -31,10 +31,9 @@ use super::Context;
 /// An older cluster ignores evidence of a rebuild: it comes from a machine that has been switched off for a long time.
 const NEW_CLUSTER_AGE_MAX: Duration = Duration::from_hours(24);
 
-/// What this server knows about earlier clusters, in memory.
 pub struct ClusterHistory {
-    /// The first cluster that this server has known of each remote datacenter.
-    remote: ArcSwap<BTreeMap<Datacenter, ClusterFingerprint>>,
+    /// The first cluster that this server has known of each remote datacenter ([`crate::federation::known_clusters`]).
+    pub(crate) remote: ArcSwap<BTreeMap<Datacenter, ClusterFingerprint>>,
     /// Lets one request record the rebuild, although all agents bring the evidence at once.
     recording: Semaphore,
 }
@@ -49,19 +48,6 @@ pub(crate) struct AgentOrigins<'a> {
 impl Default for ClusterHistory {
     fn default() -> Self {
         Self { remote: ArcSwap::default(), recording: Semaphore::new(1) }
-    }
-}
-
-impl ClusterHistory {
-    /// Forgets the datacenters that have left. A later one with the same name is a new installation.
-    pub(crate) fn retain(&self, datacenters: &[Datacenter]) {
-        if self.remote.load().keys().any(|dc| !datacenters.contains(dc)) {
-            self.remote.rcu(|known| {
-                let mut known = BTreeMap::clone(known);
-                known.retain(|dc, _| datacenters.contains(dc));
-                known
-            });
-        }
     }
 }
 
@@ -80,10 +66,11 @@ impl<'a> AgentOrigins<'a> {
     }
 }
 
-/// Tells whether the client agents from another cluster outweigh the client agents of this one. Once this cluster has keys of
-/// its own, its servers count like one of its agents, so that a single stray agent cannot stop a datacenter without others.
+/// Tells whether the client agents from another cluster outweigh the client agents of this one. Once this cluster has keys or
+/// prepared queries, its servers count like one of its agents, so that a single stray agent cannot stop a datacenter without others.
 pub(crate) fn outweighs(from_other: usize, from_this: usize, state: &ReplicatedState) -> bool {
-    let is_in_use = state.rebuild().is_none() && !state.kv().is_empty();
+    let has_data = !state.kv().is_empty() || state.queries().all().next().is_some();
+    let is_in_use = has_data && state.rebuild().is_none();
     from_other > from_this + usize::from(is_in_use)
 }
 
@@ -144,9 +131,11 @@ impl Context {
         let Some(earlier) = self.new_evidence(request.known_cluster, &state) else { return Ok(()) };
 
         if state.rebuild().is_none() {
-            warn!(
-                "this cluster replaces an earlier one of the datacenter: restore a snapshot, or run `causeway operator accept empty-state`"
-            );
+            if state.new_rebuild(earlier).awaits_restore {
+                warn!(
+                    "this cluster replaces an earlier one of the datacenter: restore a snapshot, or run `causeway operator accept empty-state`"
+                );
+            }
             // The earlier cluster may have granted any lock.
             let fence = LogCommand::new(None, &WriteOp::FenceLocks {});
             self.raft.write(LogCommand { written_ms: Some(self.unix_time_ms()), ..fence }).await?;
@@ -168,15 +157,7 @@ impl Context {
     /// Returns what a request to another datacenter says about the cluster there.
     pub(super) fn known_cluster_of(&self, dc: &Datacenter) -> Option<KnownCluster> {
         let remembered = self.history.remote.load().get(dc).copied();
-        let id = remembered.or_else(|| {
-            let id = self.announced_cluster_of(dc)?;
-            self.history.remote.rcu(|known| {
-                let mut known = BTreeMap::clone(known);
-                known.entry(dc.clone()).or_insert(id);
-                known
-            });
-            Some(id)
-        })?;
+        let id = remembered.or_else(|| self.announced_cluster_of(dc))?;
         Some(KnownCluster { id, earlier: EarlierCluster { is_federated: true }, is_remote: true })
     }
 

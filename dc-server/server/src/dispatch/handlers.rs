@@ -97,7 +97,6 @@ impl Dispatcher {
         let gather = |wanted| run(federation.read(request, token, wanted));
         let change_primary = |change| run(federation.change_primary(request, change));
         let exchange = |new, digest, scope| run(self.context.answer_actions(new, digest, scope));
-        let change_acl = |change| run(acl.write(request, change));
 
         Ok(match &request.operation {
             Op::StatusLeader => Ready(status::leader(raft)),
@@ -129,11 +128,11 @@ impl Dispatcher {
             Op::AclTemplatedPolicy(it) => Read(StateRead::Acl(AclQuery::TemplatedPolicy(it))),
             Op::AclResolve => Read(StateRead::Acl(AclQuery::Permissions)),
             Op::AclReplicationStatus => Read(StateRead::Acl(AclQuery::Replication)),
-            Op::AclWrite(change) => change_acl(AclChange::Record(change)),
-            Op::AclAgentToken { node } => change_acl(AclChange::AgentToken(node)),
-            Op::AclBootstrap { body } => change_acl(AclChange::Bootstrap(body)),
-            Op::AclLogin { body } => change_acl(AclChange::Login(body)),
-            Op::AclLogout => change_acl(AclChange::Logout),
+            Op::AclWrite(change) => run(acl.write(request, AclChange::Record(change))),
+            Op::AclAgentToken { node } => run(acl.write(request, AclChange::AgentToken(node))),
+            Op::AclBootstrap { body } => run(acl.write(request, AclChange::Bootstrap(body))),
+            Op::AclLogin { body } => run(acl.write(request, AclChange::Login(body))),
+            Op::AclLogout => run(acl.write(request, AclChange::Logout)),
             Op::RaftConfiguration => Read(StateRead::RaftConfiguration),
             Op::RaftChange(change) => run(cluster.change_raft(change)),
             Op::Autopilot(autopilot) => run(cluster.answer_autopilot(request, autopilot)),

@@ -119,9 +119,12 @@ impl Catalog {
     pub fn instance_state(&self, node: &Text, id: &Text) -> InstanceState {
         let Some(host) = self.host(node) else { return InstanceState::Unknown };
         let Some(instance) = host.instance(id) else {
-            let may_lack_services = host.awaits_first_sync()
-                || (host.is_alive() && host.node.value.sync_failure.is_some());
-            return if may_lack_services { InstanceState::Unknown } else { InstanceState::Absent };
+            // New servers can mark an agent as failed until it has their gossip key, so that mark proves nothing.
+            let may_run = match &host.node.value.sync_failure {
+                Some(failure) => !failure.affects(id),
+                None => host.is_unsynced_agent(),
+            };
+            return if may_run { InstanceState::Unknown } else { InstanceState::Absent };
         };
         let mut checks = host.own_checks().chain(host.checks_of(instance));
         if checks.any(|check| check.value.status == CheckStatus::Critical) {
@@ -133,7 +136,7 @@ impl Catalog {
 
     /// Tells whether a node has not registered yet. The leader may have added it without its services.
     pub fn lacks_node(&self, name: &Text) -> bool {
-        self.host(name).is_none_or(CatalogHost::awaits_first_sync)
+        self.host(name).is_none_or(|host| host.is_alive() && host.is_unsynced_agent())
     }
 
     /// Adds a node with the services and checks of a host of another catalog.
@@ -152,8 +155,8 @@ impl Catalog {
 
 impl CatalogHost {
     /// Tells whether only the leader has registered the node so far.
-    fn awaits_first_sync(&self) -> bool {
-        self.is_alive()
+    fn is_unsynced_agent(&self) -> bool {
+        self.check(SERF_HEALTH).is_some()
             && self.node.value.tagged_addresses.is_empty()
             && self.instances().next().is_none()
     }

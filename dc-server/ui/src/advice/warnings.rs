@@ -129,10 +129,10 @@ fn explain(
         Some(WarningKind::Rebuilt) => explain_rebuild(names, reports),
         Some(WarningKind::AgentsFromOtherCluster) => (
             format!("Agents in {names} come from another cluster with the same name"),
-            "Nobody. These agents are too few to show that the servers have lost data.",
+            "Probably nobody. These agents are too few to show that the servers have lost data.",
             html! {
                 b { "Nothing, if these machines were moved here." } " This notice ends a day after the first start of the servers, or after "
-                code { "causeway leave" } " and a restart of these agents."
+                code { "causeway leave" } " and a restart of these agents. If the servers have lost their disks instead, follow docs/failover/lost-datacenter.md."
             },
         ),
         Some(WarningKind::TokensMerged) => (
@@ -160,10 +160,10 @@ fn explain_rebuild(names: &str, reports: &[Report<'_>]) -> (String, &'static str
     (
         format!("{names} {verb} not been restored"),
         "Applications that use this data, and backup jobs. Requests fail if their answer would say that something does not exist. \
-         Revocations that only the lost servers knew are undone, and agents with auto_config have enrolled again.",
+         Revocations that only the lost servers knew are undone, also those of agents with auto_config.",
         html! {
             b { "Restore the last backup:" } " " (restore) ". "
-            "If there is none, run " (accept(AcceptableWarning::EmptyState, reports)) ". "
+            "If there is none, or if these servers have lost nothing, run " (accept(AcceptableWarning::EmptyState, reports)) ", which keeps the present data. "
             "Check " code { "causeway members" } " and repair missing agents first: after either command, services that have not been registered again count as absent."
         },
     )

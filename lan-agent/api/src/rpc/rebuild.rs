@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use super::{Requirement, requirement::whole};
 use crate::acl::{Access, Resource};
+pub use crate::error::LostRecords;
 
 /// Member tag of a client agent in the LAN pool: the first cluster that the agent has known.
 pub const FIRST_CLUSTER_TAG: &str = "first_cluster";
@@ -41,16 +42,6 @@ pub struct EarlierCluster {
 #[serde(transparent)]
 pub struct ClusterFingerprint(u64);
 
-/// The records that only the backup of a rebuilt datacenter has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum LostRecords {
-    /// Keys, prepared queries, local tokens, and nodes without an agent.
-    Local,
-    /// Also configuration entries and global ACL records, because no other datacenter has sent them.
-    All,
-}
-
 /// The answer to [`super::Operation::RebuildStatus`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebuildStatus {
@@ -66,7 +57,7 @@ pub struct RebuildStatus {
 pub enum InstanceState {
     /// Its node has not registered its services again, so the instance may still run.
     Unknown,
-    /// Its node has registered other services, or has failed.
+    /// Its node has registered without it, or has announced in gossip that it is gone.
     Absent,
     Healthy,
     Critical,

@@ -1,6 +1,6 @@
 //! Drops the cache and the fallback servers of a client agent that has moved to another installation.
 //!
-//! The agent notices that its servers belong to another cluster than before. Only they can tell whether they replace that one.
+//! The agent notices that its servers belong to another cluster than before. Only the servers can tell whether they were rebuilt.
 
 use std::{sync::Arc, time::Duration};
 

@@ -70,7 +70,7 @@ async fn new_servers_with_an_outdated_key_wait_for_the_existing_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lost_cluster_is_replaced_with_the_configured_key() {
+async fn lost_cluster_is_replaced_although_the_configured_key_is_outdated() {
     let mut cluster = Cluster::start(&dc1(3, 1)).await;
     let client = cluster.agents[CLIENT].client();
     write(&client, "first").await;
@@ -91,5 +91,6 @@ async fn lost_cluster_is_replaced_with_the_configured_key() {
         if found { Ok(()) } else { Err(checks.to_string()) }
     })
     .await;
+    client.put("/v1/operator/accept/empty-state", "").await.unwrap().ok().unwrap();
     assert!(client.kv_get("key").await.unwrap().is_none());
 }

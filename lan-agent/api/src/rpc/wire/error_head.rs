@@ -7,10 +7,7 @@ use serde::{Deserialize, Serialize};
 use topology::Datacenter;
 
 use super::HEAD_LEN_MAX;
-use crate::{
-    error::{self, RpcError},
-    rpc::rebuild::LostRecords,
-};
+use crate::error::{self, LostRecords, RpcError};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct ErrorHead<'a> {

@@ -1,4 +1,4 @@
-//! Machines and names that are used again in another cluster. Neither is a rebuild, and no old answer comes along.
+//! What counts as a rebuild. A machine or a name that is used again in another cluster does not, and brings no old answer along.
 
 use hyper::StatusCode;
 use serde_json::json;
@@ -114,6 +114,28 @@ async fn a_new_datacenter_with_the_name_of_one_that_has_left_is_not_rebuilt() {
         let answer = client.get("/v1/kv/a?dc=dc2").await.map_err(|error| error.to_string())?;
         assert!(!answer.text().contains("rebuilt"), "{}", answer.text());
         if answer.status == StatusCode::NOT_FOUND { Ok(()) } else { Err(answer.text()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_datacenter_that_was_down_during_the_loss_still_proves_the_rebuild() {
+    let specs = ["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 });
+    let mut cluster = Cluster::start(&specs).await;
+    let saved = cluster.agents[0].data_dir().join("wan-clusters.json");
+    until(timeouts::CHANGE, "dc1 knows the cluster of dc2", async || {
+        if saved.exists() { Ok(()) } else { Err(String::new()) }
+    })
+    .await;
+    cluster.agents.iter_mut().for_each(AgentProcess::kill);
+    std::fs::remove_dir_all(cluster.agents[1].data_dir()).unwrap();
+    cluster.run(0).await;
+    cluster.run(1).await;
+
+    let client = cluster.agents[1].client();
+    until(timeouts::RECOVERY, "dc2 knows of its rebuild", async || {
+        let answer = client.get("/v1/kv/a").await.map_err(|error| error.to_string())?.text();
+        if answer.contains("dc2 was rebuilt") { Ok(()) } else { Err(answer) }
     })
     .await;
 }

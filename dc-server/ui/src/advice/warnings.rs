@@ -160,7 +160,7 @@ fn explain_rebuild(names: &str, reports: &[Report<'_>]) -> (String, &'static str
     (
         format!("{names} {verb} not been restored"),
         "Applications that use this data, and backup jobs. Requests fail if their answer would say that something does not exist. \
-         Revocations that only the lost servers knew are undone, also those of agents with auto_config.",
+         Revocations that only the lost servers knew are undone, so agents with auto_config can enrol again.",
         html! {
             b { "Restore the last backup:" } " " (restore) ". "
             "If there is none, or if these servers have lost nothing, run " (accept(AcceptableWarning::EmptyState, reports)) ", which keeps the present data. "

@@ -90,7 +90,7 @@ def autoscaler() -> str:
         policy = '{"Datacenters": ["dc1", "dc2"], "HoldDown": "2s"}'
         cluster.create_service("worker", {"selector": "app=web", "policy": policy}, "jobs")
     with Traffic(DC2.url("worker", namespace="jobs")) as traffic:
-        for replicas, answering in (3, "dc2"), (0, "dc1"), (2, "dc2"):
+        for replicas, answering in (3, "dc2"), (0, "dc1"), (3, "dc2"):
             DC2.scale(replicas, "jobs")
             traffic.wait_until_only(answering)
 
@@ -103,13 +103,13 @@ def autoscaler() -> str:
         wait_for("the return of the other Services", lambda: all(fetch(DC2.url()) == "dc2" for _ in range(20)))
         traffic.wait_until_only("dc1")
 
-        # The earlier size is still three, so one pod only gets two thirds of the lookups, and two pods get all.
+        # The size is still three, so one pod only gets a part of the lookups.
         DC2.scale(1, "jobs")
         worker = DC2.url("worker", namespace="jobs")
         wait_for("a share for the first pod", lambda: {fetch(worker) for _ in range(20)} == {"dc1", "dc2"})
-        DC2.scale(2, "jobs")
+        DC2.scale(3, "jobs")
         traffic.wait_until_only("dc2")
     for cluster in DC1, DC2:
         cluster.kubectl("delete namespace jobs")
     settle()
-    return "3, 0 and 2 pods need no operator, and a Service without pods does not hold up the return of its cluster"
+    return "3, 0, 1 and 3 pods need no operator, and a Service without pods does not hold up the return of its cluster"

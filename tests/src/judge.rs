@@ -34,8 +34,8 @@ pub const TOLERANCE: f64 = 0.05;
 /// Time for a change to reach all datacenters, including the detection of a loss.
 pub const SETTLING_TIME: Duration = Duration::from_secs(8);
 
-/// From this time of the day, shares can also change because deregistered instances are forgotten.
-const FORGETTING_BEGINS: Duration = Duration::from_secs(10 * 60);
+/// Causeway takes a service for new during this time, and accepts another size after it. That includes the errors of clocks.
+const SIZE_TIME: Duration = Duration::from_secs(10 * 60 + 20);
 
 pub type Shares = [f64; DATACENTERS];
 

@@ -57,7 +57,7 @@ pub(super) const RETURN: CliCommand = CliCommand {
     arguments: ArgumentCount::One,
     help: "Lets the lookups of a service move back to the local datacenter if its failover policy\n\
            waits for an operator (Return = \"manual\"). They move back in steps once enough\n\
-           instances are healthy. If the service was made smaller, its present size counts.\n\
+           instances are healthy. If the service was made smaller, its healthy instances count.\n\
            Lookups that have moved because of errors move back at once, and stay for an hour.\n\
            To end a drain, use \"federation return\" instead.\n\n    \
            $ % failover return web\n    \

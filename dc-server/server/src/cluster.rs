@@ -10,7 +10,7 @@
 //! sessions/       sessions, their TTL, the order of attempts to lock
 //! keyring/        gossip keys
 //! snapshots/      save and restore
-//! rebuild/        the global records of a cluster that replaces a lost one
+//! rebuild         requests about a cluster that replaces a lost one
 //! raft_transport  Raft messages over the link
 //! id              the ID of the cluster
 //! leader_loss     logs why there is no leader
@@ -23,7 +23,7 @@ pub mod id;
 pub mod keyring;
 pub mod leader_loss;
 pub mod raft_transport;
-pub mod rebuild;
+mod rebuild;
 pub mod reconcile;
 pub mod requests;
 pub mod sessions;

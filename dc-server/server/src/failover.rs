@@ -16,7 +16,7 @@
 //! | module | change it for |
 //! | --- | --- |
 //! | [`facts`] | what a decision reads: counts and normal sizes of instances, outages, tags and subsets |
-//! | [`decision`] | who answers: the targets of a policy, their ceilings, ranks and shares, `max_failing` |
+//! | [`decision`] | who answers: the targets of a policy, their ceilings and shares, `max_failing` |
 //! | [`signals`] | path checks and errors that proxies report, and the moves that they cause |
 //! | [`callers`] | who still connects to the instances of a drained datacenter |
 //! | [`usage`] | what callers look up, and what they use in other datacenters |
@@ -39,8 +39,8 @@
 //! 2. On the leader, `task.rs` asks `returns/service_records.rs` for the records of `web`. `returns/progress.rs` lowers
 //!    the stored ceiling of dc1 to 0, and `returns/changes.rs` writes it through Raft.
 //! 3. The instances recover. The lookups stay in dc2, because `decision/candidate.rs` reads the stored ceiling, which is
-//!    now the lowest limit; dc1 only answers as far as dc2 would be overloaded (`decision/comparison.rs`), or if it has the best rank
-//!    (`decision/rank.rs`). `reports/forecast/pending_return.rs` tells operators what the return waits for.
+//!    now the lowest limit; dc1 only answers as far as dc2 would be overloaded.
+//!    `reports/forecast/pending_return.rs` tells operators what the return waits for.
 //! 4. If the return is manual, it waits until `returns/requests.rs` has stored the permission of an operator.
 //! 5. After the hold-down time, `returns/progress.rs` raises the stored ceiling in steps of 10 %. Each step is a write, which
 //!    wakes the blocking queries (`answers/monitor.rs`), and which `reports/moves.rs` announces.

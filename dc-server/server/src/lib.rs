@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! dispatch/     where a request is answered, its rate, and which feature handles it
+//! rebuild       gets the global records and the failovers of a cluster that replaces a lost one
 //!
 //! failover/     which datacenters answer a lookup: facts/, decision/, answers/, reports/; returns/, drain/, signals/, usage/
 //! federation/   status, timeline, removal, mirror/, primary/
@@ -28,6 +29,7 @@ pub mod federation;
 pub mod mesh;
 pub mod metrics;
 pub mod query;
+pub mod rebuild;
 pub mod replication;
 
 mod swept_map;

@@ -49,7 +49,7 @@ use transport::wake_queue::WakeQueue;
 pub use body_cache::StateVersion;
 pub use json::session::describe_session;
 pub use lookup::{
-    InstanceSample, count, count_since, healthy_addresses,
+    InstanceSample, count, healthy_addresses,
     portion::{InstancePortion, PortionWeights},
     served, service_parts,
 };

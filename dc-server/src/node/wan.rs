@@ -13,7 +13,7 @@ use lan_agent::{
 };
 use raft::Raft;
 use server::{
-    cluster::{id::ClusterId, rebuild::RebuildTask},
+    cluster::id::ClusterId,
     context::primary::{PRIMARY_TAG, PromotionRequest},
     dispatch::server_agent::ServerAgent,
     failover::{
@@ -27,6 +27,7 @@ use server::{
         removal::RemovalStore,
         roster::WanRoster,
     },
+    rebuild::RebuildTask,
     replication::{RecordReplicator, status::ReplicationStatus},
 };
 use state::command::support::CommandGroup;

@@ -74,6 +74,10 @@ pub struct IndexedRecord<T> {
     pub create_index: u64,
     #[serde(rename = "m")]
     pub modify_index: u64,
+    /// Only set for a check that was registered together with its instance, and has been critical ever since. Failover tells
+    /// such an instance from one that has failed.
+    #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_starting: bool,
 }
 
 /// A node with its instances and checks.
@@ -127,6 +131,12 @@ pub enum RejectionCause {
     Registration,
     /// The registration conflicts with the catalog: 500, as in Consul.
     Catalog,
+}
+
+impl<T> IndexedRecord<T> {
+    fn new(value: T, create_index: u64, modify_index: u64) -> Self {
+        Self { value, create_index, modify_index, is_starting: false }
+    }
 }
 
 impl Catalog {

@@ -28,6 +28,7 @@ pub mod kv;
 pub mod lock_delays;
 pub mod locks;
 pub mod mesh_ca;
+mod migrations;
 pub mod prepared_queries;
 pub mod primary;
 pub mod rebuild;
@@ -177,6 +178,11 @@ impl ReplicatedState {
         config_entries: config_entries::ConfigEntryTable,
     ) -> Self {
         Self { applied, clock, kv, catalog, config_entries, ..Self::default() }
+    }
+
+    /// Adds the failovers to the state of a mirror.
+    pub fn with_failovers(self, failovers: failovers::FailoverTable) -> Self {
+        Self { failovers, ..self }
     }
 
     /// Returns the index of the last applied log entry.

@@ -14,7 +14,7 @@
 //! so blocking queries return, comparisons with earlier indexes fail, and mirrors in other
 //! datacenters start over. What belongs to the cluster rather than to its users stays: the clock, the
 //! cluster ID, the primary datacenter, the progress of a rebuild, gossip keys, recent requests, and lock delays.
-//! So do the leader's records of failovers, but another cluster learns from the snapshot how many instances had passed.
+//! So do the leader's records of failovers, but another cluster adds the sizes and the waits in the snapshot.
 
 use std::sync::Arc;
 
@@ -223,7 +223,8 @@ impl ReplicatedState {
         }
         // The cluster that has saved the snapshot has observed its instances since then.
         if notes_sizes && self.clock.created_ms() != snapshot.clock.created_ms() {
-            self.sizes.note_backup(index, &snapshot.sizes, touched);
+            self.sizes.adopt(index, &snapshot.sizes, touched);
+            self.failovers.adopt(index, &snapshot.failovers, touched);
         }
         self.rebuild.record_restore(scope);
         touched.replaced = true;

@@ -36,6 +36,10 @@ impl<R: Default + PartialEq> ServiceTable<R> {
         self.services.iter().map(|(service, row)| (service, &row.record))
     }
 
+    pub fn rows(&self) -> impl Iterator<Item = (&FoldedKey, &ServiceRow<R>)> {
+        self.services.iter().map(|(service, row)| (service, &**row))
+    }
+
     /// Returns the services whose records were written or removed since an earlier version of the table.
     pub fn changed_since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a FoldedKey> {
         earlier.services.diff(&self.services).map(|change| match change {
@@ -71,5 +75,11 @@ impl<R: Default + PartialEq> ServiceTable<R> {
     ) -> impl Iterator<Item = (FoldedKey, (&FoldedKey, &ServiceRow<R>))> {
         let rest = self.services.range::<_, str>(range_after(last));
         rest.map(|(service, row)| (service.clone(), (service, &**row)))
+    }
+}
+
+impl<R> FromIterator<(FoldedKey, ServiceRow<R>)> for ServiceTable<R> {
+    fn from_iter<I: IntoIterator<Item = (FoldedKey, ServiceRow<R>)>>(rows: I) -> Self {
+        Self { services: rows.into_iter().map(|(service, row)| (service, Arc::new(row))).collect() }
     }
 }

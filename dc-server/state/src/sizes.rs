@@ -1,10 +1,8 @@
-//! What the leader has observed of the instances of each service with a failover policy, in all datacenters.
+//! The size of each target of each service with a failover policy: how many instances it normally has.
 //!
-//! The catalog only says which instances are unhealthy now. These records add whether they have ever passed, whether
-//! others have replaced them, and how many are gone. All servers compute the same normal sizes from them, also after a
-//! restart.
+//! The leader decides when a size changes. All servers follow it, also after a restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::catalog::{StrMap, Text};
 use serde::{Deserialize, Serialize};
@@ -43,68 +41,33 @@ pub struct InstanceFilter {
     pub expression: Text,
 }
 
-/// The instances of a target when they were last counted.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TargetSize {
-    #[serde(rename = "h")]
-    pub healthy: Amount,
-    #[serde(rename = "u", skip_serializing_if = "Amount::is_empty")]
-    pub unhealthy: Amount,
-    /// Instances with a higher create index have not been counted, except for the oldest ones.
-    #[serde(rename = "i")]
-    pub newest: u64,
-    /// The unhealthy instances that have passed before, and that no other instance has replaced.
-    /// `failed <= unhealthy.instances`.
-    #[serde(rename = "f", skip_serializing_if = "crate::is_zero")]
-    pub failed: u64,
-    /// Instances that were deregistered after they had failed.
-    #[serde(rename = "g", skip_serializing_if = "Amount::is_empty")]
-    pub lost: Amount,
-    /// Instances that were deregistered while passing.
-    #[serde(rename = "l", skip_serializing_if = "Amount::is_empty")]
-    pub left: Amount,
-    /// Healthy instances that have made the target larger lately. Each may turn out to replace one that is deregistered while passing.
-    #[serde(rename = "a", skip_serializing_if = "crate::is_zero")]
-    pub added: u64,
-    /// Healthy instances that are so new that each may turn out to replace an older one that fails.
-    #[serde(rename = "j", skip_serializing_if = "crate::is_zero")]
-    pub just_added: u64,
-    /// Instances that were deregistered while passing in the last minutes, under any policy, and that none has replaced.
-    #[serde(rename = "s", skip_serializing_if = "crate::is_zero")]
-    pub stopped: u64,
-    /// Whether the `stopped` instances are expected back, because the target has been drained or empty since.
-    #[serde(rename = "e", skip_serializing_if = "std::ops::Not::not")]
-    pub awaits_stopped: bool,
-    /// How many instances had passed according to the backup of a rebuilt datacenter. The restored catalog alone cannot tell
-    /// failed instances from ones that have never passed. 0 once all instances are confirmed.
-    #[serde(rename = "b", skip_serializing_if = "crate::is_zero")]
-    pub in_backup: u64,
-}
-
-/// A number of instances, and the sum of their weights.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Amount {
-    #[serde(rename = "n")]
     pub instances: u64,
-    #[serde(rename = "w")]
+    /// The sum of the weights of that many instances. Decisions only need it while no instance is registered.
     pub weight: u64,
+    /// The failed instances that the target has done without, because its healthy ones reached its size.
+    pub spare: u64,
 }
 
 impl SizeTable {
-    /// Sets [`TargetSize::in_backup`] from the `snapshot` of an earlier cluster.
-    pub(super) fn note_backup(&mut self, index: u64, snapshot: &Self, touched: &mut ChangeSet) {
+    /// Takes over the sizes in the snapshot of the cluster that this one replaces, unless a target has grown since.
+    pub(super) fn adopt(&mut self, index: u64, snapshot: &Self, touched: &mut ChangeSet) {
         let mut changes = Vec::new();
         for (service, saved) in snapshot.all() {
             let present = self.get(service).cloned().unwrap_or_default();
             let mut targets = BTreeMap::from_iter(present.targets);
             for (name, size) in &saved.targets {
-                let passed = size.in_backup.max(size.healthy.instances + size.failed);
-                targets.entry(name.clone()).or_default().in_backup = passed;
+                let known = targets.entry(name.clone()).or_default();
+                if size.instances >= known.instances {
+                    *known = *size;
+                }
             }
 
-            let targets = Vec::from_iter(targets);
-            changes.push((service.clone(), ServiceSizes { targets, ..present }));
+            let scopes = BTreeSet::from_iter(present.scopes.iter().chain(&saved.scopes).cloned());
+            let sizes =
+                ServiceSizes { scopes: Vec::from_iter(scopes), targets: Vec::from_iter(targets) };
+            changes.push((service.clone(), sizes));
         }
         self.update(index, changes, touched);
     }
@@ -113,33 +76,5 @@ impl SizeTable {
 impl ServiceSizes {
     pub fn get(&self, target: &str) -> Option<TargetSize> {
         self.targets.iter().find(|(name, _)| **name == *target).map(|(_, size)| *size)
-    }
-}
-
-impl TargetSize {
-    /// Returns whether an instance is missing because it has failed.
-    pub fn has_failed(self) -> bool {
-        self.failed > 0 || !self.lost.is_empty()
-    }
-}
-
-impl Amount {
-    pub fn is_empty(&self) -> bool {
-        self.instances == 0
-    }
-
-    /// Returns some of the instances, at their mean weight. `instances` may exceed their number.
-    pub fn part(self, instances: u64) -> Self {
-        let instances = instances.min(self.instances);
-        Self { instances, weight: self.weight * instances / self.instances.max(1) }
-    }
-
-    pub fn plus(self, other: Self) -> Self {
-        Self { instances: self.instances + other.instances, weight: self.weight + other.weight }
-    }
-
-    pub fn minus(self, other: Self) -> Self {
-        let instances = self.instances.saturating_sub(other.instances);
-        Self { instances, weight: self.weight.saturating_sub(other.weight) }
     }
 }

@@ -8,7 +8,7 @@ x-server: &server
   image: causeway:0.7.0
   environment:
     CAUSEWAY_SHARED_SECRET: ${CAUSEWAY_SHARED_SECRET:?create it with causeway keygen}
-    # "failover" is the policy for all services.
+    # "failover" is the policy for all services. "min_healthy" keeps the lookups of the database together.
     # "raft_multiplier" prevents needless elections on a busy machine: each election restarts the TTL of Patroni's lock.
     CONSUL_LOCAL_CONFIG: |
       {
@@ -18,7 +18,7 @@ x-server: &server
         "retry_join_wan": ["global1", "global2", "global3"],
         "retry_interval": "1s",
         "retry_interval_wan": "1s",
-        "failover": { "datacenters": ["dc1", "dc2", "dc3"], "hold_down": "5s" },
+        "failover": { "datacenters": ["dc1", "dc2", "dc3"], "min_healthy": 1, "hold_down": "5s" },
         "performance": { "raft_multiplier": 3 }
       }
 

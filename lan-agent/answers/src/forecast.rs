@@ -221,7 +221,7 @@ pub enum Reason {
     /// Health checks have removed more than `max_failing`.
     #[display("health checks are ignored (failover.max_failing)")]
     ChecksIgnored,
-    /// Lookups should move, but the comparison of the targets keeps them.
+    /// Lookups should move, but no other target has room for them.
     #[display("moving the lookups would overload other instances")]
     WouldOverload,
     /// Lookups should move, but the plan has no other datacenter.
@@ -232,7 +232,7 @@ pub enum Reason {
         "the other datacenters of the policy are unreachable, drained or have too few healthy instances"
     )]
     NoSubstitute,
-    /// There is no instance, but a datacenter without a mirror may have some.
+    /// There is no instance that may answer, but a datacenter without a mirror may have some.
     #[display("there is no mirror of a datacenter yet")]
     NoMirror,
     /// A reason that this version does not know, or that a server of another version has not sent.
@@ -278,7 +278,7 @@ pub struct ReportedSize {
     pub service: Text,
     #[serde(default)]
     pub healthy: u64,
-    /// The healthy and the missing instances, or the size that the policy declares.
+    /// The observed size, or the size that the policy declares.
     #[serde(default)]
     pub normal: u64,
     /// Whether the policy declares the normal size.
@@ -298,10 +298,10 @@ pub struct Shortage {
     /// Number of instances whose checks all pass.
     #[serde(default)]
     pub passing: usize,
-    /// Number of registered instances that do not pass, including those that are starting or have been replaced.
+    /// Number of registered instances that do not pass, including those that are starting.
     #[serde(default)]
     pub unhealthy: usize,
-    /// Number of instances that have failed without a replacement, or that the declared size lacks.
+    /// Number of instances that have failed, or that the size of a failed target or a declared size lacks.
     #[serde(default)]
     pub missing: usize,
     /// policy, deployment, restart or failure.
@@ -318,7 +318,7 @@ pub struct Shortage {
 pub enum ShortageCause {
     /// Nothing is missing or starting, but the target is smaller than the minimum of its policy.
     Policy,
-    /// Instances are starting, have been replaced, or were deregistered while passing.
+    /// Instances are starting, or were deregistered.
     Deployment,
     /// At most half of the instances are missing, and only for as long as a restart takes.
     Restart,

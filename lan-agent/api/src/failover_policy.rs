@@ -77,14 +77,12 @@ pub struct FailoverPolicy {
     #[serde(serialize_with = "go_json::duration")]
     pub hold_down: Duration,
     pub returns: ReturnMode,
-    /// The percentage of the instances from before the failover that must be healthy until lookups
-    /// return.
+    /// The percentage of its size that a limited target needs for all of its lookups.
     pub return_healthy: Percentage,
     /// How long it takes until all lookups have returned; `None`: as long as `hold_down`.
     #[serde(skip)]
     pub return_over: Option<Duration>,
-    /// How long instances that were deregistered while passing count as missing, if the mode is
-    /// [proportional](FailoverMode::is_proportional).
+    /// How long a target must have fewer instances than its size until the size falls.
     #[serde(serialize_with = "go_json::duration")]
     pub scale_in_delay: Duration,
     /// The normal sizes that the operator has declared, as sums of weights. Only set in resolvers.
@@ -155,8 +153,10 @@ pub struct InstanceCount {
     pub available_weight_max: u16,
     /// The create index of the instance that was registered last.
     pub newest: u64,
-    /// The create index of the instance that was registered first.
-    pub oldest: u64,
+    /// Instances that have been critical since their registration.
+    pub starting: usize,
+    /// The sum of their weights, if they were healthy.
+    pub starting_weight: u64,
     /// The unconfirmed instances without a critical check, whether the other numbers include them or not.
     pub unconfirmed: usize,
     /// The highest of their reasons.
@@ -169,14 +169,14 @@ pub enum MinHealthy {
     /// At least 1.
     #[display("{_0}")]
     Instances(u32),
-    /// From 1 to 100.
+    /// Up to 100. The default of 0 is met by any healthy instance.
     #[display("{_0}%")]
     Percent(u8),
 }
 
 impl Default for MinHealthy {
     fn default() -> Self {
-        MinHealthy::Instances(1)
+        MinHealthy::Percent(0)
     }
 }
 
@@ -226,6 +226,14 @@ impl FailoverPolicy {
     pub fn return_over(&self) -> Duration {
         self.return_over.unwrap_or(self.hold_down)
     }
+
+    /// Returns whether targets pass on the lookups that they cannot carry. A number in `min_healthy`, a manual return and
+    /// `spill` say exactly when lookups move, so they turn that off.
+    pub fn overflows(&self) -> bool {
+        matches!(self.min_healthy, MinHealthy::Percent(_))
+            && self.returns == ReturnMode::Auto
+            && self.mode != FailoverMode::Spill
+    }
 }
 
 impl Default for FailoverPolicy {
@@ -246,6 +254,13 @@ impl Default for FailoverPolicy {
     }
 }
 
+impl InstanceCount {
+    /// Returns the number of instances that have started, and are not healthy now.
+    pub fn failed(self) -> usize {
+        self.total.saturating_sub(self.healthy + self.starting)
+    }
+}
+
 impl MinHealthy {
     /// Reads a number of at least 1, or a string from `"1%"` to `"100%"`.
     pub fn of(value: &Value) -> Option<Self> {
@@ -257,12 +272,12 @@ impl MinHealthy {
     }
 
     /// Returns how much of the minimum is healthy: 1 or more if the instances are enough. A percentage
-    /// refers to the `normal` sum of weights.
-    pub fn fulfilment(self, count: InstanceCount, normal: u64) -> f64 {
+    /// refers to the sum of weights `counted`.
+    pub fn fulfilment(self, count: InstanceCount, counted: u64) -> f64 {
         let (healthy, required) = match self {
             MinHealthy::Instances(required) => (count.healthy as u64, u64::from(required)),
             MinHealthy::Percent(percent) => {
-                (count.healthy_weight * 100, normal * u64::from(percent))
+                (count.healthy_weight * 100, counted * u64::from(percent))
             }
         };
         healthy as f64 / required.max(1) as f64

@@ -19,7 +19,7 @@ use std::time::Duration;
 use api::rpc::Operation;
 
 use super::{
-    DATACENTERS, SETTLING_TIME,
+    DATACENTERS, SETTLING_TIME, SIZE_TIME,
     federation::{Backup, Federation, Lookup, service_name},
     incident::Incident,
     reference::is_near,
@@ -42,6 +42,8 @@ const TIMERS_TIME: Duration = Duration::from_secs(60);
 struct Day {
     federation: Federation,
     services: Vec<Truth>,
+    /// When the stories began.
+    morning: Duration,
     /// Of each datacenter, from the morning.
     backups: Vec<Backup>,
     /// The datacenter whose catalog is that of its backup.
@@ -61,6 +63,7 @@ pub fn run(seed: u64, stories: &[Story], incidents: &[Option<Incident>]) -> Verd
     let mut day = Day {
         federation: Federation::start(seed, stories.len()),
         services: stories.iter().map(truth).collect(),
+        morning: Duration::ZERO,
         backups: Vec::new(),
         restored: None,
         drained: None,
@@ -92,7 +95,9 @@ impl Day {
         self.observe();
 
         // The datacenters have got their instances one after the other, so some lookups still move back.
-        self.federation.run(2 * SETTLING_TIME);
+        let are_new = self.services.iter().all(|truth| truth.story.is_new);
+        self.federation.run(if are_new { 2 * SETTLING_TIME } else { SIZE_TIME });
+        self.morning = self.federation.cluster.now();
         self.backups = (0..DATACENTERS).map(|dc| self.federation.back_up(dc)).collect();
     }
 

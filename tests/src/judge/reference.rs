@@ -54,6 +54,17 @@ impl Truth {
         })
     }
 
+    /// Returns the part of all requests that go to another datacenter than `usual`.
+    pub(super) fn moved(&self, routing: &Routing, usual: &Routing) -> f64 {
+        let of_caller = |caller: usize| {
+            let gains =
+                (0..DATACENTERS).map(|dc| (routing[caller][dc] - usual[caller][dc]).max(0.0));
+            self.demand(caller) * gains.sum::<f64>()
+        };
+        let asked: f64 = (0..DATACENTERS).map(|dc| self.demand(dc)).sum();
+        if asked > 0.0 { (0..DATACENTERS).map(of_caller).sum::<f64>() / asked } else { 0.0 }
+    }
+
     pub(super) fn outcome(&self, routing: &Routing, network: Network) -> Outcome {
         let demand = |dc: usize| f64::from(network.has_callers(dc)) * self.demand(dc);
         let mut loads = Shares::default();

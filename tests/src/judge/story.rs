@@ -101,6 +101,8 @@ pub struct Story {
     pub caller: Caller,
     /// Whether a real agent registers the instances of dc1.
     pub has_agent: bool,
+    /// Whether the story begins right after the first deployment, which saves the simulation of ten idle minutes.
+    pub is_new: bool,
     pub sizes: [usize; DATACENTERS],
     /// The capacities of the instances repeat this pattern. Their weights are in proportion.
     pub capacities: [u16; 3],
@@ -191,6 +193,7 @@ impl Story {
             selection: Selection::All,
             caller: Caller::Passing,
             has_agent: false,
+            is_new: true,
             sizes,
             capacities: [1; 3],
             demand_factors: None,
@@ -234,6 +237,7 @@ impl Story {
             selection,
             caller,
             has_agent: rng.random_bool(0.1),
+            is_new: false,
             sizes: *SIZES.choose(rng).unwrap(),
             capacities: *[[1, 1, 1], [1, 1, 1], [1, 2, 3]].choose(rng).unwrap(),
             demand_factors: (!is_proportional)

@@ -2,10 +2,13 @@
 //!
 //! Nothing here knows a rule of Causeway.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::{
-    DATACENTERS, FORGETTING_BEGINS,
+    DATACENTERS,
     story::{Action, Caller, MIN_HEALTHY, Policy, Selection, Step, Story},
     verdict::Standard,
 };
@@ -67,18 +70,18 @@ pub(super) struct Truth {
     pub(super) first_deployed: Option<Duration>,
     /// Since when each datacenter is incomplete after it has lost all instances at once.
     pub(super) emptied: [Option<Duration>; DATACENTERS],
-    /// Since when each datacenter has failures that nobody could take for the replacement of instances.
+    /// Since when each datacenter has registered instances that have passed, and fail or warn now.
     pub(super) failed: [Option<Duration>; DATACENTERS],
-    /// The instances that each datacenter has got since the morning. Each may look like the replacement of a failed one.
-    added: [usize; DATACENTERS],
-    /// The instances of each datacenter that were deregistered after they had failed.
-    deregistered: [usize; DATACENTERS],
-    /// The rebuilt datacenters that have neither a backup of the service, nor seen one of its instances pass.
-    has_no_history: [bool; DATACENTERS],
+    /// The failed instances that a restored datacenter has never seen pass.
+    forgotten: BTreeSet<usize>,
+    /// The instances with lower numbers are in the backups.
+    first_after_backup: usize,
     /// Whether a manual return may be waiting.
     pub(super) awaits_operator: bool,
     /// Whether nobody could tell that the service was scaled in, instead of having lost instances.
     pub(super) may_look_damaged: bool,
+    /// Whether machines have been replaced without being deregistered.
+    pub(super) has_dead_machines: bool,
     /// Whether instances are missing in each datacenter that nobody could tell from scaling in.
     looks_scaled_in: [bool; DATACENTERS],
     has_scaled_in: bool,
@@ -91,6 +94,17 @@ pub(super) struct Truth {
     sizes: [usize; DATACENTERS],
     weight_unit: u16,
     next_number: usize,
+}
+
+impl Instance {
+    /// Returns whether it has passed its checks, and does not now.
+    fn is_failing(&self) -> bool {
+        self.is_down() || self.condition == Condition::Warning
+    }
+
+    fn is_down(&self) -> bool {
+        matches!(self.condition, Condition::Failed | Condition::Replaced)
+    }
 }
 
 impl Network {
@@ -118,11 +132,11 @@ impl Truth {
             first_deployed: None,
             emptied: [None; DATACENTERS],
             failed: [None; DATACENTERS],
-            added: [0; DATACENTERS],
-            deregistered: [0; DATACENTERS],
-            has_no_history: [false; DATACENTERS],
+            forgotten: BTreeSet::new(),
+            first_after_backup: 0,
             awaits_operator: false,
             may_look_damaged: false,
+            has_dead_machines: false,
             looks_scaled_in: [false; DATACENTERS],
             is_abandoned: [false; DATACENTERS],
             was_intact: true,
@@ -141,7 +155,7 @@ impl Truth {
             truth.add(dc, truth.sizes[dc]);
         }
         truth.instances.values_mut().for_each(|instance| instance.condition = Condition::Healthy);
-        truth.added = [0; DATACENTERS];
+        truth.first_after_backup = truth.next_number;
         truth
     }
 
@@ -176,15 +190,13 @@ impl Truth {
     pub(super) fn note(&mut self, now: Duration, has_incident: bool) {
         let is_working = self.action.is_some_and(Action::is_ordinary);
         let mut has_outage = has_incident;
-        // Nobody can tell a service without any registered instance from one that was retired.
-        if self.instances.is_empty() {
-            self.deregistered = [0; DATACENTERS];
-        }
+        let instances = &self.instances;
+        self.forgotten.retain(|number| instances.get(number).is_some_and(Instance::is_down));
         for dc in 0..DATACENTERS {
             let healthy = self.having(dc, Condition::Healthy).len();
-            self.has_no_history[dc] &= healthy == 0;
-            self.failed[dc] =
-                self.has_evident_failure(dc, now).then(|| self.failed[dc].unwrap_or(now));
+            let failing = self.numbers(|it| it.dc == dc && it.is_failing());
+            let is_evident = failing.iter().any(|number| !self.forgotten.contains(number));
+            self.failed[dc] = is_evident.then(|| self.failed[dc].unwrap_or(now));
             self.is_abandoned[dc] &= healthy == 0;
             if healthy == 0
                 && !self.is_first_deployment
@@ -202,8 +214,12 @@ impl Truth {
 
         let policy = self.story.policy;
         self.awaits_operator |= has_outage && policy == Policy::Manual;
-        self.may_look_damaged |= self.has_scaled_in
-            && (has_outage || matches!(policy, Policy::ByCapacity | Policy::Weights));
+        // Until a smaller size has lasted, or the first one, any instance that fails may be one too many.
+        let has_failing = |dc: &usize| self.failed[*dc].is_some();
+        let is_unsettled = |dc: usize| self.has_scaled_in || self.story.sizes[dc] == 0;
+        self.may_look_damaged |= (0..DATACENTERS).filter(has_failing).any(is_unsettled)
+            || (self.has_scaled_in
+                && (has_outage || matches!(policy, Policy::ByCapacity | Policy::Weights)));
         self.first_deployed = self.first_deployed.max(self.is_first_deployment.then_some(now));
         if has_outage
             || self.awaits_operator
@@ -213,29 +229,12 @@ impl Truth {
         }
     }
 
-    /// A backup does not know of the failures since the morning. A restore also registers all instances anew, so the failed
-    /// ones look as if they were starting.
+    /// A backup does not know the instances since the morning, so the failed ones among them look as if they were starting.
     pub(super) fn forget_failures(&mut self, dc: usize) {
-        let failing = self.numbers(|it| it.dc == dc && it.condition != Condition::Healthy).len();
-        self.added[dc] += failing;
+        let down = self.numbers(|it| it.dc == dc && it.is_down());
+        self.forgotten.extend(down.into_iter().filter(|number| *number >= self.first_after_backup));
         self.looks_scaled_in[dc] |= self.having(dc, Condition::Healthy).len() < self.sizes[dc];
-        self.deregistered[dc] = 0;
         self.failed[dc] = None;
-    }
-
-    /// Instances that were first deployed after the backup, and have failed since, look like a first deployment again.
-    pub(super) fn forget_deployments(&mut self, dc: usize) {
-        self.has_no_history[dc] = self.story.sizes[dc] == 0;
-    }
-
-    fn has_evident_failure(&self, dc: usize, now: Duration) -> bool {
-        let is_failing =
-            |it: &Instance| matches!(it.condition, Condition::Failed | Condition::Warning);
-        let failing = self.numbers(|it| it.dc == dc && is_failing(it)).len();
-        let passing = self.numbers(|it| it.dc == dc && it.condition == Condition::Healthy).len();
-        let deregistered = if now < FORGETTING_BEGINS { self.deregistered[dc] } else { 0 };
-        failing + deregistered > self.added[dc]
-            || (failing > 0 && passing == 0 && !self.has_no_history[dc])
     }
 
     /// Returns the service, what has happened to it, and then `result`.
@@ -251,6 +250,7 @@ impl Truth {
             Standard::Ordered
         } else if self.story.demand_factors.is_some()
             || (0..DATACENTERS).any(|dc| self.has_unusual_instances(dc))
+            || (0..DATACENTERS).any(|dc| self.has_grown_fast(dc))
             || self.may_look_damaged
             || self.looks_scaled_in.contains(&true)
         {
@@ -296,6 +296,10 @@ impl Truth {
                 instance.condition = Condition::Healthy;
             }
         }
+        // Otherwise they could outnumber the healthy ones, whose size the operator then cannot accept.
+        if self.may_look_damaged {
+            self.instances.retain(|_, instance| !instance.is_failing());
+        }
         self.log.push("everything is repaired".to_owned());
     }
 
@@ -324,6 +328,11 @@ impl Truth {
         let size = self.sizes[dc] as f64;
         let size = self.story.demand_factors.map_or(size, |factors| factors[dc] * size.max(2.0));
         size * self.story.utilization * self.mean_capacity()
+    }
+
+    /// Returns whether a datacenter has more than doubled today. Nobody knows yet whether its demand has, too.
+    fn has_grown_fast(&self, dc: usize) -> bool {
+        self.story.sizes[dc] > 0 && self.sizes[dc] > 2 * self.story.sizes[dc]
     }
 
     /// Returns whether the few instances of a datacenter are much larger or smaller than those for which its demand is meant.
@@ -370,6 +379,7 @@ impl Truth {
             }
             Action::BlueGreenDeployment | Action::ReplaceMachines => {
                 let is_deployment = action == Action::BlueGreenDeployment;
+                self.has_dead_machines |= !is_deployment;
                 let old = if is_deployment { healthy } else { some };
                 let added = self.add(dc, old.len());
                 let mut phases = vec![self.instances.clone(), self.set(&added, Condition::Healthy)];
@@ -394,7 +404,6 @@ impl Truth {
             Action::Fail => vec![self.set(some, Condition::Failed)],
             Action::FailAll => vec![self.set(healthy, Condition::Failed)],
             Action::FailAndDeregister => {
-                self.deregistered[dc] += some.len();
                 vec![self.set(some, Condition::Failed), self.remove(some)]
             }
             Action::Vanish => vec![self.remove(some)],
@@ -453,7 +462,6 @@ impl Truth {
     fn add(&mut self, dc: usize, count: usize) -> Vec<usize> {
         let numbers = self.next_number..self.next_number + count;
         self.next_number = numbers.end;
-        self.added[dc] += count;
         for number in numbers.clone() {
             let capacity = self.story.capacities[number % self.story.capacities.len()];
             let weight = capacity * self.weight_unit;

@@ -81,6 +81,8 @@ pub struct Statistics {
     totals: BTreeMap<(Policy, Standard), Totals>,
     /// The number of harmed moments of each story.
     harms: BTreeMap<(Policy, String), usize>,
+    /// The number of moments with only ordinary work, and the sum of the parts of the lookups that had moved in them.
+    routine: BTreeMap<Policy, (f64, f64)>,
     /// The moments of periods in which instances flap, under the policies with a hold-down time and without orders.
     pub flapping: Totals,
 }
@@ -146,7 +148,16 @@ impl Statistics {
         *self.harms.entry((policy, story)).or_default() += 1;
     }
 
+    pub(super) fn add_routine(&mut self, policy: Policy, moved: f64) {
+        let sums = self.routine.entry(policy).or_default();
+        *sums = (sums.0 + 1.0, sums.1 + moved);
+    }
+
     pub fn merge(&mut self, other: &Self) {
+        for (policy, (moments, moved)) in &other.routine {
+            let sums = self.routine.entry(*policy).or_default();
+            *sums = (sums.0 + moments, sums.1 + moved);
+        }
         for ((policy, standard), totals) in &other.totals {
             self.add(*policy, *standard, *totals);
         }
@@ -198,9 +209,11 @@ impl fmt::Display for Statistics {
         for policy in Policy::ALL {
             let known = self.sum(policy, Standard::KnownDemand);
             let harmed = 100.0 * known.harmed / known.moments;
+            let (moments, moved) = self.routine.get(&policy).copied().unwrap_or_default();
+            let routine = 100.0 * moved / moments;
             writeln!(
                 f,
-                "{policy:?}: {}; harmed {harmed:.1} % of the time",
+                "{policy:?}: {}; harmed {harmed:.1} % of the time; ordinary work moved {routine:.3} %",
                 self.sum(policy, Standard::Ordered)
             )?;
         }

@@ -37,7 +37,6 @@ use server::{
         id::{self, ClusterId},
         keyring::{KeySetting, RaftCluster},
         raft_transport::RaftLinkTransport,
-        rebuild::RebuildTask,
         sessions::task,
         task::{LeaderConfig, LeaderTasks},
     },
@@ -63,6 +62,7 @@ use server::{
         removal::RemovalStore,
     },
     query::{QueryEngine, blocking::WaitLimits, link_replies::LinkReplies},
+    rebuild::RebuildTask,
     replication::{RecordReplicator, status::ReplicationStatus},
 };
 use simulated_network::SimulatedNetwork;

@@ -16,7 +16,7 @@ use api::{
         CatalogService, CheckStatus, Deregistration, DeregistrationTarget, HealthCheck,
         Registration, Weights,
     },
-    failover_policy::{DatacenterPreference, FailoverMode, FailoverPolicy, MinHealthy},
+    failover_policy::{DatacenterPreference, FailoverMode, FailoverPolicy, MinHealthy, ReturnMode},
     rpc::{
         FailoverExplain, Operation, RecordWrite,
         drain::{DrainChange, DrainOptions, DrainRequest},
@@ -157,14 +157,15 @@ impl Federation {
     /// Returns the shares that the documentation promises if dc1 keeps this part of its usual lookups.
     fn promised(&self, kept: f64) -> Shares {
         let local = kept * if self.policy.mode.weights().is_none() { 1.0 } else { 0.9 };
-        let second = sum(&self.weights[1]);
-        let third = sum(&self.weights[2]);
-        let of_third = if self.policy.mode == FailoverMode::ByCapacity {
-            third / (second + third)
-        } else {
-            0.0
+        let [first, second, third] = self.weights.each_ref().map(|weights| sum(weights));
+        let most_for_second = match self.policy.mode {
+            FailoverMode::InOrder => second / first,
+            FailoverMode::Spill => 1.0,
+            FailoverMode::ByCapacity => (1.0 - local) * second / (second + third),
+            FailoverMode::Weights(_) => 2.0 * second / (first + second + third),
         };
-        [local, (1.0 - local) * (1.0 - of_third), (1.0 - local) * of_third]
+        let of_second = most_for_second.min(1.0 - local);
+        [local, of_second, 1.0 - local - of_second]
     }
 
     /// Returns the part of its lookups that dc1 keeps with its failed instances.
@@ -173,7 +174,9 @@ impl Federation {
         let healthy = &self.weights[0][self.failed..];
         match &self.policy {
             policy if policy.mode == FailoverMode::Spill => healthy.len() as f64 / 8.0,
-            policy if policy.mode.is_proportional() => sum(healthy) / sum(all) / 0.8,
+            policy if policy.mode.is_proportional() || 2.0 * sum(healthy) < sum(all) => {
+                sum(healthy) / sum(all) / 0.8
+            }
             _ => 1.0,
         }
         .min(1.0)
@@ -300,6 +303,33 @@ fn a_rebuilt_datacenter_knows_the_failures_in_its_backup() {
         federation.callers = Callers::start(&mut federation.cluster, 0, CALLERS);
         federation.cluster.run(3 * HOLD_DOWN);
         federation.check_load("restored", Client::HttpByWeights, damaged);
+    }
+}
+
+#[test]
+fn a_manual_return_outlasts_a_rebuild_without_a_backup() {
+    for seed in seeds::of(3..4) {
+        let manual = FailoverPolicy { returns: ReturnMode::Manual, ..policy(3) };
+        let mut federation = Federation::generate(seed, manual);
+        let set_all = |federation: &mut Federation, status| {
+            (0..federation.weights[0].len()).for_each(|it| federation.register(0, it, status));
+            federation.cluster.run(SETTLING_TIME);
+        };
+        set_all(&mut federation, CheckStatus::Critical);
+        set_all(&mut federation, CheckStatus::Passing);
+
+        federation.cluster.rebuild(0);
+        federation.cluster.run(2 * SETTLING_TIME);
+        federation.cluster.start(0);
+        federation.cluster.run(4 * SETTLING_TIME);
+        set_all(&mut federation, CheckStatus::Passing);
+        federation.callers = Callers::start(&mut federation.cluster, 0, CALLERS);
+        federation.cluster.run(3 * HOLD_DOWN);
+        federation.check_load("rebuilt", Client::HttpByWeights, federation.promised(0.0));
+
+        federation.ask(0, Operation::FailoverReturn { service: "web".into() });
+        federation.cluster.run(3 * HOLD_DOWN);
+        federation.check_load("permitted", Client::HttpByWeights, federation.promised(1.0));
     }
 }
 

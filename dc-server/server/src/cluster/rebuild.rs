@@ -1,108 +1,63 @@
-//! Copies the configuration entries and global ACL records of the other datacenters to a rebuilt one, as its leader.
-//!
-//! [`crate::context::rebuild`] decides whether the datacenter was rebuilt. Failures are repeated at the next check.
+//! Tells agents about a rebuild, and ends the warnings that an operator accepts.
 
-mod requests;
-
-use std::{sync::Arc, time::Duration};
-
-use raft::RaftError;
-use state::{
-    LogCommand, WriteOp,
-    rebuild::{GlobalRecords, Rebuild, RebuildStep},
+use api::{
+    catalog::Text,
+    rpc::{
+        Answer, RpcRequest,
+        rebuild::{AcceptableWarning, RebuildStatus},
+    },
 };
-use tokio::time::sleep;
-use tracing::{debug, info};
+use state::{ApplyResult, WriteOp, rebuild::RebuildStep};
+use wan_federation::health::timeline::TimelineEventKind;
 
-use crate::{context::Context, replication::recovery::RemoteCopies};
+use crate::{
+    cluster::requests::ClusterRequests,
+    context::{json, retry::RetryReason},
+    replication::joining,
+};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-pub struct RebuildTask {
-    pub context: Arc<Context>,
-    /// Whether `retry_join_wan` is set.
-    pub joins_wan: bool,
-}
-
-/// What the other datacenters have answered when the leader asked for their global records.
-#[derive(Debug, Clone, Copy)]
-struct RecordSearch {
-    has_copied: bool,
-    answered: usize,
-    silent: usize,
-    /// Whether there are datacenters that this server has not met yet, or may be.
-    misses_others: bool,
-}
-
-impl RebuildTask {
-    /// Runs until it is dropped.
-    pub async fn run(self) {
-        let raft = &self.context.raft;
-        loop {
-            sleep(api::poll::delay(CHECK_INTERVAL)).await;
-            let Some(rebuild) = raft.view().load().rebuild() else { continue };
-            if rebuild.global_records == GlobalRecords::Unknown
-                && raft.is_leader()
-                && let Err(error) = self.copy_global_records(rebuild).await
-            {
-                debug!(%error, "could not store the global records, retrying");
-            }
-        }
+impl ClusterRequests {
+    pub(crate) async fn rebuild_status(
+        &self,
+        request: &RpcRequest,
+        instances: &[(Text, Text)],
+    ) -> Result<Answer, RetryReason> {
+        let context = &self.context;
+        context.confirm_unless_stale(request).await?;
+        let state = context.raft.view().load();
+        let is_rebuilt = context
+            .rebuild(request.known_cluster)
+            .is_some_and(|rebuild| rebuild.awaits_restore || context.is_new_cluster(&state));
+        let states = instances.iter().map(|(node, id)| state.catalog().instance_state(node, id));
+        Ok(json(&RebuildStatus { is_rebuilt, instances: states.collect() }))
     }
 
-    async fn copy_global_records(&self, rebuild: Rebuild) -> Result<(), RaftError> {
-        let context = &*self.context;
-        let copies = RemoteCopies::fetch(context).await;
-        let search = RecordSearch {
-            has_copied: copies.merge(context).await?,
-            answered: copies.answered(),
-            silent: copies.silent().len(),
-            misses_others: (rebuild.earlier.is_federated && copies.answered() == 0)
-                || (self.joins_wan && context.has_unreached_wan_address().await),
+    /// Answers `false` if the datacenter does not have the warning.
+    pub(crate) async fn accept_warning(
+        &self,
+        request: &RpcRequest,
+        warning: AcceptableWarning,
+    ) -> Result<Answer, RetryReason> {
+        let context = &self.context;
+        let write = async |op: WriteOp| {
+            let applied = context.write(request, &op, None).await;
+            applied.map(|applied| applied == ApplyResult::Done(true))
+        };
+        let has_ended = match warning {
+            AcceptableWarning::EmptyState => {
+                write(WriteOp::AdvanceRebuild { step: RebuildStep::AcceptEmptyState }).await?
+            }
+            AcceptableWarning::MergedTokens => write(WriteOp::AcceptMergedTokens {}).await?,
+            AcceptableWarning::JoinedRecords => joining::accept(context, request).await?,
         };
 
-        let records = global_records(search, context.acl.settings().enabled);
-        if records != GlobalRecords::Unknown {
-            let op = WriteOp::AdvanceRebuild { step: RebuildStep::GlobalRecords(records) };
-            context.raft.write(LogCommand::new(None, &op)).await?;
-            info!(?records, "asked the other datacenters for the global records");
+        if has_ended {
+            let actor = context.actor(request);
+            let subject = (&context.home, TimelineEventKind::Restore);
+            context
+                .record_action(&actor, subject, format!("{} accepted", warning.as_str()), "")
+                .await;
         }
-        Ok(())
-    }
-}
-
-/// With ACLs, an empty answer proves nothing while another datacenter is silent: its sender may have been rebuilt, too. Without
-/// ACLs, waiting for a lost datacenter would do more harm than a missing configuration entry.
-fn global_records(search: RecordSearch, has_acls: bool) -> GlobalRecords {
-    let has_asked_all = search.silent == 0 && !search.misses_others;
-    if search.has_copied {
-        GlobalRecords::Copied
-    } else if has_asked_all || (!has_acls && search.answered > 0) {
-        GlobalRecords::Lost
-    } else {
-        GlobalRecords::Unknown
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn acls_stay_unknown_while_a_datacenter_may_have_them() {
-        use GlobalRecords::{Copied, Lost, Unknown};
-        for (has_copied, answered, silent, misses_others, expected) in [
-            (true, 1, 1, true, [Copied, Copied]),
-            (false, 1, 1, true, [Unknown, Lost]),
-            (false, 1, 0, true, [Unknown, Lost]),
-            (false, 2, 0, false, [Lost, Lost]),
-            (false, 0, 1, false, [Unknown, Unknown]),
-            (false, 0, 0, true, [Unknown, Unknown]),
-            (false, 0, 0, false, [Lost, Lost]),
-        ] {
-            let search = RecordSearch { has_copied, answered, silent, misses_others };
-            let found = [true, false].map(|has_acls| global_records(search, has_acls));
-            assert_eq!(found, expected, "{search:?}");
-        }
+        Ok(json(&has_ended))
     }
 }

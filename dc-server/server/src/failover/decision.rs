@@ -1,7 +1,7 @@
 //! The one decision: who answers a lookup, with which share, and why. A pure function.
 //!
 //! ```text
-//! subject ─▶ plan: policy, targets ─▶ status of each target ─▶ ceilings, floors ─▶ ranks ─▶ shares, reason
+//! subject ─▶ plan: policy, targets ─▶ status of each target ─▶ ceilings ─▶ shares, reason
 //!              ▲                        ▲
 //!              └──── FederationView ────┘
 //! ```
@@ -22,10 +22,7 @@
 pub mod candidate;
 pub mod ceiling;
 pub(super) mod check_limit;
-pub(super) mod comparison;
 pub mod plan;
-mod rank;
-pub(super) mod record_format;
 pub(super) mod shares;
 
 use answers::forecast::{AnsweringInstances, Reason};
@@ -37,7 +34,7 @@ use self::{
     candidate::{Candidate, Targets},
     ceiling::{Ceiling, Evidence, TargetStatus, ceilings},
     plan::{FailoverPlan, plan_subject},
-    shares::{EPSILON, divide, intact_share, percent},
+    shares::{Division, EPSILON, LOAD_MAX, intact_share, percent},
 };
 use super::facts::{subject::FailoverSubject, target::FailoverTarget, view::FederationView};
 
@@ -82,7 +79,7 @@ pub fn decide(
 ) -> Result<Option<Decision>, RpcError> {
     let Some((plan, query)) = plan_subject(view, subject)? else { return Ok(None) };
     let (candidates, outcome, reason) = evaluate(&Targets::new(view, &plan, subject), subject)?;
-    let Outcome { parts, moved, limited, with_warnings } = outcome;
+    let Outcome { parts, moved, limited, with_warnings, .. } = outcome;
     let is_last_resort = false;
     let mut decision = Decision {
         plan,
@@ -223,6 +220,8 @@ struct Outcome {
     moved: u8,
     limited: Vec<(usize, Ceiling)>,
     with_warnings: Option<Vec<TargetStatus>>,
+    /// See [`Division::relieves_others`].
+    relieves_others: bool,
 }
 
 impl Outcome {
@@ -232,14 +231,32 @@ impl Outcome {
             moved: 0,
             limited: Vec::new(),
             with_warnings: None,
+            relieves_others: false,
         }
     }
 
-    /// Divides the lookups among targets with these statuses.
-    fn of(policy: &FailoverPolicy, statuses: &[TargetStatus]) -> Self {
-        let shares = divide(policy, statuses);
+    /// Divides the lookups among targets with these statuses. If that overloads a target or overrules a hold, the statuses
+    /// `with_warnings` may do better. The ceilings only follow the instances that pass in any case.
+    fn of(
+        policy: &FailoverPolicy,
+        statuses: &[TargetStatus],
+        with_warnings: Option<Vec<TargetStatus>>,
+    ) -> Self {
+        let ceilings = ceilings(policy, statuses);
+        let passing = Division::new(policy, statuses, &ceilings, LOAD_MAX);
+        let better = with_warnings.filter(|others| others != statuses).and_then(|others| {
+            let division = Division::new(policy, &others, &ceilings, LOAD_MAX);
+            let is_better =
+                (division.hold, division.excess + EPSILON) < (passing.hold, passing.excess);
+            // The requested target alone answers with its warnings anyway.
+            let is_alone = |division: &Division| division.shares[1..].iter().sum::<f64>() == 0.0;
+            let is_same = is_alone(&passing) && is_alone(&division);
+            (is_better && !is_same).then_some((division, Some(others)))
+        });
+        let (Division { shares, relieves_others, .. }, with_warnings) =
+            better.unwrap_or((passing, None));
 
-        let mut limited = Vec::from_iter(ceilings(policy, statuses).into_iter().enumerate());
+        let mut limited = Vec::from_iter(ceilings.into_iter().enumerate());
         limited.retain(|(at, ceiling)| {
             ceiling.value() < 1.0 && intact_share(policy, statuses, *at) > shares[*at] + EPSILON
         });
@@ -255,36 +272,7 @@ impl Outcome {
             [only] => only.share = 1.0,
             _ => {}
         }
-        Self { parts, moved, limited, with_warnings: None }
-    }
-
-    /// Returns the outcome with the instances that warn, if the callers are better off with it. `passing` has the statuses of this one.
-    fn or_with_warnings(
-        self,
-        plan: &FailoverPlan,
-        candidates: &[Candidate],
-        passing: &[TargetStatus],
-    ) -> Self {
-        let mut statuses = Vec::from_iter(candidates.iter().map(Candidate::status_with_warnings));
-        if statuses == passing {
-            return self;
-        }
-        plan.comparison().set_floors(&mut statuses);
-        if !plan.comparison().prefers(&statuses, passing) {
-            return self;
-        }
-
-        let mut outcome = Self::of(&plan.policy, &statuses);
-        // The requested target alone answers with its warnings anyway.
-        if self.parts == [TargetPart::REQUESTED] && outcome.parts == self.parts {
-            return self;
-        }
-        // What limits a target is still its lack of passing instances.
-        let causes = ceilings(&plan.policy, passing);
-        for (at, ceiling) in &mut outcome.limited {
-            *ceiling = Ceiling { floor: ceiling.value(), ..causes[*at] };
-        }
-        Self { with_warnings: Some(statuses), ..outcome }
+        Self { parts, moved, limited, with_warnings, relieves_others }
     }
 }
 
@@ -308,10 +296,9 @@ fn evaluate(
 
     let candidates = targets.with_substitutes(requested)?;
     let mut statuses = Vec::from_iter(candidates.iter().map(|candidate| candidate.status));
-    let mut outcome = Outcome::of(policy, &statuses);
-    if subject.accepts_warnings() && !is_standby {
-        outcome = outcome.or_with_warnings(targets.plan, &candidates, &statuses);
-    }
+    let with_warnings = (subject.accepts_warnings() && !is_standby)
+        .then(|| candidates.iter().map(Candidate::status_with_warnings).collect());
+    let mut outcome = Outcome::of(policy, &statuses, with_warnings);
     let reason = reason(targets, &candidates, &outcome);
 
     if is_standby {
@@ -319,8 +306,7 @@ fn evaluate(
             .parts
             .iter()
             .for_each(|part| statuses[part.target] = statuses[part.target].failed());
-        targets.plan.comparison().set_floors(&mut statuses);
-        outcome.parts = Outcome::of(policy, &statuses).parts;
+        outcome.parts = Outcome::of(policy, &statuses, None).parts;
         outcome.parts.retain(|part| statuses[part.target].is_usable());
     }
     Ok((candidates, outcome, reason))
@@ -331,14 +317,16 @@ fn evaluate(
 fn reason(
     Targets { view, plan: FailoverPlan { policy, .. }, .. }: &Targets<'_>,
     candidates: &[Candidate],
-    Outcome { parts, limited, with_warnings, .. }: &Outcome,
+    Outcome { parts, limited, with_warnings, relieves_others, .. }: &Outcome,
 ) -> Reason {
     let answering = || parts.iter().map(|part| candidates[part.target].status);
     let lacks_mirror = |candidate: &Candidate| {
         candidate.status.reachable && view.state(candidate.target.datacenter(view)).is_none()
     };
-    if answering().all(|status| status.count.available == 0) && candidates.iter().any(lacks_mirror)
-    {
+    // A wait must not give way to a substitute that this server only does not know yet.
+    let is_unfounded =
+        |status: TargetStatus| status.count.available == 0 || status.stored == Some(0);
+    if answering().all(is_unfounded) && candidates.iter().any(lacks_mirror) {
         return Reason::NoMirror;
     }
 
@@ -352,8 +340,7 @@ fn reason(
     if has_stayed && candidates.iter().any(waits) {
         return Reason::Waiting;
     }
-    let is_kept =
-        answering().any(|status| status.floor > 0) || (is_requested && with_warnings.is_some());
+    let is_kept = *relieves_others || (is_requested && with_warnings.is_some());
     if has_stayed || (is_requested && !is_kept && !candidates[0].status.is_sufficient(policy)) {
         let is_alone =
             candidates.iter().all(|candidate| candidate.target.dc == candidates[0].target.dc);

@@ -7,7 +7,6 @@
 //! | `states` | the local state and the mirrors, loaded once for each request |
 //! | `counts`, `size` | how many instances a target has now, and how many it normally has |
 //! | `outages` | whether a mirror is confirmed since the last outage of its datacenter |
-//! | `waits` | which stored ceilings wait for an operator |
 
 pub mod counts;
 pub mod outages;
@@ -17,4 +16,3 @@ pub(super) mod states;
 pub mod subject;
 pub mod target;
 pub mod view;
-pub(super) mod waits;

@@ -40,6 +40,7 @@ pub(super) fn candidate(number: usize, status: TargetStatus) -> Candidate {
         stored: None,
         size: Default::default(),
         is_declared: false,
+        follows_whole_service: false,
     }
 }
 

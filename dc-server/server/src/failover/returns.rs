@@ -9,6 +9,7 @@
 //! [`super::task`] calls these modules. The documentation of [`crate::failover`] follows one return from start to end.
 
 pub(super) mod changes;
+pub(crate) mod earlier_cluster;
 mod pause;
 mod phase;
 pub mod progress;

@@ -151,7 +151,8 @@ impl FailoverRecorder {
             due.extend(self.drain_dependents.iter().cloned());
         }
 
-        if !self.raft.is_leader() || self.raft.check_support(CommandGroup::Failover).is_err() {
+        let may_record = self.raft.is_leader() && !view.awaits_earlier_waits();
+        if !may_record || self.raft.check_support(CommandGroup::Failover).is_err() {
             self.timers.clear();
             self.drain_dependents.clear();
             self.moves.forget();
@@ -213,12 +214,18 @@ impl FailoverRecorder {
         });
         let outages = before.outages.next(remote, mirrors.limits(), observed_at);
 
-        let observations =
-            Arc::new(Observations { counts: self.counts.counts.clone(), drains, limits, outages });
+        let observations = Arc::new(Observations {
+            counts: self.counts.counts.clone(),
+            drains,
+            limits,
+            outages,
+            awaited_earlier_waits: view.awaits_earlier_waits(),
+        });
         let observed = view.clone().with_observations(observations.clone());
         let has_new_drains = observations.drains != before.drains;
-        let wakes_lookups =
-            !limited.is_empty() || observations.outages.changes_decisions(&before.outages);
+        let wakes_lookups = !limited.is_empty()
+            || observations.outages.changes_decisions(&before.outages)
+            || observations.awaited_earlier_waits != before.awaited_earlier_waits;
         changed.extend(limited);
 
         self.failover.observations.store(observations);

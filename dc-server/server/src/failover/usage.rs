@@ -23,7 +23,7 @@ use api::{
 use parking_lot::Mutex;
 use primitives::duration;
 use serde::{Deserialize, Serialize};
-use state::catalog::FoldedKey;
+use state::{catalog::FoldedKey, failovers::ServiceFailover};
 use tokio::time::Instant;
 use topology::{Datacenter, drain::callers::CallerList};
 
@@ -122,6 +122,9 @@ pub struct UsageReport {
     /// reports them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<Text>,
+    /// The last mirrored failovers of each datacenter that was rebuilt or lost. Only the leader reports them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_failovers: BTreeMap<Datacenter, Vec<(FoldedKey, ServiceFailover)>>,
     /// The datacenters and kinds of which `uses` may lack entries, because the table was full.
     #[serde(default)]
     pub dropped_uses: BTreeSet<(Datacenter, UseKind)>,
@@ -378,6 +381,7 @@ impl UsageReport {
         self.callers = self.callers.take().or(other.callers);
         self.errors.extend(other.errors);
         self.waiting.extend(other.waiting);
+        self.earlier_failovers.extend(other.earlier_failovers);
         self.paths = self.paths.or(other.paths);
 
         for (dc, age) in other.answered_ms {

@@ -1,4 +1,4 @@
-//! Mirrors: local copies of the catalogs of other datacenters, and of selected keys.
+//! Mirrors: local copies of the catalogs of other datacenters, of their failovers, and of selected keys.
 //!
 //! ```text
 //! servers of dc2 ──WAN──▶ leader of dc1 ──LAN──▶ its followers
@@ -12,7 +12,8 @@
 //! and get more changes at once.
 //!
 //! The state of a rebuilt datacenter is partial until it is restored or accepted as empty. As long as the datacenter says so, its
-//! mirror keeps the earlier nodes that have not registered again, as unconfirmed, and the earlier keys with their true age.
+//! mirror keeps the earlier nodes that have not registered again, as unconfirmed, the earlier failovers, and the earlier
+//! keys with their true age.
 
 pub mod batch;
 pub mod policy;
@@ -38,7 +39,7 @@ use api::{
     },
 };
 use arc_swap::ArcSwap;
-use state::{ReplicatedState, view::StateView};
+use state::{ReplicatedState, catalog::FoldedKey, failovers::ServiceFailover, view::StateView};
 use tokio::time::Instant;
 use topology::Datacenter;
 
@@ -129,6 +130,21 @@ impl Mirrors {
     pub fn lags(&self) -> BTreeMap<Datacenter, Duration> {
         let lag = |mirror: &Mirror| mirror.age().unwrap_or_else(|| mirror.opened.elapsed());
         self.mirrors.load().iter().map(|(dc, mirror)| (dc.clone(), lag(mirror))).collect()
+    }
+
+    /// Returns the last failovers of each datacenter that was rebuilt and is not restored yet, or may be because it was lost.
+    pub(crate) fn earlier_failovers(
+        &self,
+    ) -> BTreeMap<Datacenter, Vec<(FoldedKey, ServiceFailover)>> {
+        let mirrors = self.mirrors.load();
+        let rebuilt = mirrors.iter().filter(|(_, mirror)| {
+            mirror.is_partial.load(Ordering::Relaxed) || mirror.may_be_ahead.load(Ordering::Relaxed)
+        });
+        let records = |mirror: &Mirror| {
+            let state = mirror.view.load();
+            state.failovers().all().map(|(name, record)| (name.clone(), record.clone())).collect()
+        };
+        rebuilt.map(|(dc, mirror)| (dc.clone(), records(mirror))).collect()
     }
 
     /// Adds an empty mirror.

@@ -165,17 +165,6 @@ pub fn count(
     lookup: &CatalogLookup,
     trust: Trust,
 ) -> Result<InstanceCount, RpcError> {
-    count_since(state, home, lookup, trust, 0)
-}
-
-/// Counts the matching instances whose create index is at least `index`.
-pub fn count_since(
-    state: &ReplicatedState,
-    home: &Datacenter,
-    lookup: &CatalogLookup,
-    trust: Trust,
-    index: u64,
-) -> Result<InstanceCount, RpcError> {
     let (LookupSubject::Health { service, .. } | LookupSubject::Service(service)) = &lookup.subject
     else {
         return Ok(InstanceCount::default());
@@ -187,12 +176,7 @@ pub fn count_since(
     let mut count = InstanceCount::default();
     for (found, behind) in selector.instances(state.catalog(), service) {
         let (host, instance) = found;
-        let created = instance.service().create_index;
-        if created < index {
-            continue;
-        }
-        count.newest = count.newest.max(created);
-        count.oldest = if count.total == 0 { created } else { count.oldest.min(created) };
+        count.newest = count.newest.max(instance.service().create_index);
 
         let weights = instance.service().value.weights;
         let passes = is_passing(&found) && behind == CheckStatus::Passing;
@@ -202,6 +186,10 @@ pub fn count_since(
         };
         count.total += 1;
         count.total_weight += u64::from(weights.passing.max(1));
+        if !is_healthy && host.checks_of(instance).any(|check| check.is_starting) {
+            count.starting += 1;
+            count.starting_weight += u64::from(weights.passing.max(1));
+        }
 
         let node = &host.node().value;
         let unconfirmed = node.unconfirmed_instance(&instance.service().value);

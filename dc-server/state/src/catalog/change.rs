@@ -20,7 +20,7 @@ impl Catalog {
         node: CatalogNode,
         create_index: u64,
     ) {
-        let record = IndexedRecord { value: node, create_index, modify_index: changes.index };
+        let record = IndexedRecord::new(node, create_index, changes.index);
         self.put_node_record(changes, record);
     }
 
@@ -68,7 +68,7 @@ impl Catalog {
             return;
         }
         let create_index = previous.as_ref().map_or(changes.index, |b| b.record.create_index);
-        let record = IndexedRecord { value: service, create_index, modify_index: changes.index };
+        let record = IndexedRecord::new(service, create_index, changes.index);
         let (instance, names_changed) = self.insert_service_record(key, record, changes.index);
         changes.add(CatalogPart::Instances);
         changes.add(CatalogPart::Node(key.clone()));
@@ -123,7 +123,15 @@ impl Catalog {
         }
         let create_index =
             previous.as_ref().map_or(changes.index, |previous| previous.create_index);
-        let record = IndexedRecord { value: check, create_index, modify_index: changes.index };
+        let is_with_instance = || {
+            let instance = host.instances.get(&fold(&check.service_id));
+            instance.is_some_and(|instance| instance.record.create_index == changes.index)
+        };
+        let is_starting = check.status == CheckStatus::Critical
+            && previous.as_ref().map_or_else(is_with_instance, |previous| previous.is_starting);
+
+        let record =
+            IndexedRecord { is_starting, ..IndexedRecord::new(check, create_index, changes.index) };
         let record = self.insert_check_record(key, record);
         if let Some(host) = self.hosts.get(key) {
             for check in previous.iter().chain([&record]) {

@@ -9,7 +9,9 @@ use api::{
     rpc::rebuild::InstanceState,
 };
 
-use super::{Catalog, CatalogHost, IndexedRecord, SERF_HEALTH, fold, part::CatalogChanges};
+use super::{
+    Catalog, CatalogHost, FoldedKey, IndexedRecord, SERF_HEALTH, fold, part::CatalogChanges,
+};
 use crate::ChangeSet;
 
 impl Catalog {
@@ -81,11 +83,15 @@ impl Catalog {
 
         let mut changes = CatalogChanges::at(index);
         for (key, host) in replaced.hosts.iter().filter(|(_, host)| host.has_synced_agent()) {
+            let saved = self.hosts.get(key).cloned();
             let former_name = self.ids.get(&fold(&host.node.value.id)).cloned();
             for outdated in former_name.iter().chain([key]) {
                 self.remove_node(&mut changes, outdated);
             }
             self.put_host(&mut changes, host, host.node.value.clone());
+            if let Some(saved) = saved {
+                self.recall_started_checks(key, &saved);
+            }
         }
         self.commit_changes(changes, touched);
     }
@@ -149,6 +155,18 @@ impl Catalog {
         }
         for check in host.checks() {
             self.put_check(changes, &key, check.value.clone());
+        }
+        self.recall_started_checks(&key, host);
+    }
+
+    /// Ends the start of the checks of a node that had already started on the same node of another catalog.
+    fn recall_started_checks(&mut self, key: &FoldedKey, other: &CatalogHost) {
+        let Some(host) = self.hosts.get(key).cloned() else { return };
+        for (id, check) in &host.checks {
+            if check.is_starting && other.checks.get(id).is_some_and(|known| !known.is_starting) {
+                let started = IndexedRecord { is_starting: false, ..IndexedRecord::clone(check) };
+                self.insert_check_record(key, started);
+            }
         }
     }
 }

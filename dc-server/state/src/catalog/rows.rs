@@ -41,6 +41,8 @@ pub struct RecordRow<T> {
     create_index: u64,
     #[serde(rename = "m")]
     modify_index: u64,
+    #[serde(rename = "s", default, skip_serializing_if = "std::ops::Not::not")]
+    is_starting: bool,
 }
 
 /// The indexes of a service.
@@ -63,16 +65,16 @@ pub struct OrphanRecord(FoldedKey);
 
 impl<'a, T> RecordRow<&'a T> {
     fn of(node: &FoldedKey, record: &'a IndexedRecord<T>) -> Self {
-        let IndexedRecord { create_index, modify_index, .. } = *record;
-        Self { node: node.clone(), value: &record.value, create_index, modify_index }
+        let IndexedRecord { create_index, modify_index, is_starting, .. } = *record;
+        Self { node: node.clone(), value: &record.value, create_index, modify_index, is_starting }
     }
 }
 
 impl<T> RecordRow<T> {
     /// Returns the node of the record, and the record.
     pub fn into_parts(self) -> (FoldedKey, IndexedRecord<T>) {
-        let Self { node, value, create_index, modify_index } = self;
-        (node, IndexedRecord { value, create_index, modify_index })
+        let Self { node, value, create_index, modify_index, is_starting } = self;
+        (node, IndexedRecord { value, create_index, modify_index, is_starting })
     }
 }
 
@@ -80,7 +82,7 @@ impl NodeRow<CatalogNode> {
     /// Returns the record of the node.
     pub fn into_record(self) -> IndexedRecord<CatalogNode> {
         let Self { node: value, create_index, modify_index, .. } = self;
-        IndexedRecord { value, create_index, modify_index }
+        IndexedRecord::new(value, create_index, modify_index)
     }
 }
 
@@ -107,7 +109,7 @@ impl Catalog {
         after: Option<&FoldedKey>,
     ) -> impl Iterator<Item = (FoldedKey, NodeRow<&CatalogNode>)> {
         self.hosts.range::<_, str>(range_after(after)).map(|(key, host)| {
-            let IndexedRecord { value: node, create_index, modify_index } = &*host.node;
+            let IndexedRecord { value: node, create_index, modify_index, .. } = &*host.node;
             let create_index = *create_index;
             let modify_index = *modify_index;
             let index = host.index;
@@ -198,7 +200,7 @@ impl Catalog {
 
 impl<T: Clone> IndexedRecord<T> {
     fn restored(&self, index: u64) -> Arc<Self> {
-        Arc::new(Self { value: self.value.clone(), create_index: index, modify_index: index })
+        Arc::new(Self { create_index: index, modify_index: index, ..self.clone() })
     }
 }
 

@@ -411,7 +411,7 @@ commands! {
             Nothing
         },
 
-        /// Updates the observed sizes of services. Servers of earlier versions skip it, and observe the sizes by themselves.
+        /// Updates the sizes of services. Leaders write this on their own.
         45 | OPTIONAL => SetSizes {
             /// By service, in lower case. At most one per service.
             #[serde(rename = "s")]
@@ -517,7 +517,7 @@ commands! {
             /// Whether the restored nodes need a confirmation. `false` while a server does not know this field.
             #[serde(default, skip_serializing_if = "std::ops::Not::not")]
             marks_nodes: bool,
-            /// Whether another cluster than that of the snapshot notes the sizes in it. `false` while a server
+            /// Whether another cluster than that of the snapshot takes over its sizes and waits. `false` while a server
             /// does not know this field.
             #[serde(default, skip_serializing_if = "std::ops::Not::not")]
             notes_sizes: bool,

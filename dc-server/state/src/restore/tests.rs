@@ -10,9 +10,10 @@ use super::*;
 use crate::{
     ChangeSet, LogCommand, WriteOp,
     catalog::CatalogPart,
+    failovers::{ServiceFailover, StoredCeiling},
     fixtures::{self, catalog_commands, create_session as session, create_token, lock_commands},
     record_table::{RecordKey, changes::ChangeKind},
-    sizes::{Amount, ServiceSizes, TargetSize},
+    sizes::{ServiceSizes, TargetSize},
     snapshot::{END, FrameTotals, MAGIC, SnapshotEncoder, checksum},
 };
 
@@ -269,20 +270,23 @@ fn what_belongs_to_the_cluster_stays() {
 }
 
 #[test]
-fn only_another_cluster_notes_the_sizes_in_a_snapshot() {
-    let write = |size| {
+fn only_another_cluster_takes_over_the_sizes_and_the_waits_in_a_snapshot() {
+    let resize = |instances| {
+        let size = TargetSize { instances, weight: instances, spare: 0 };
         let sizes = ServiceSizes { targets: vec![("dc1".into(), size)], scopes: Vec::new() };
-        [WriteOp::SetSizes { services: vec![("web".into(), sizes)] }]
+        WriteOp::SetSizes { services: vec![("web".into(), sizes)] }
     };
-    let healthy = Amount { instances: 1, weight: 1 };
-    let present = TargetSize { healthy, ..TargetSize::default() };
-    let snapshot = Cluster::new(1000).with(&write(TargetSize { failed: 3, ..present })).save();
+    let waiting =
+        ServiceFailover { ceilings: vec![StoredCeiling::default()], ..Default::default() };
+    let wait = WriteOp::SetFailovers { services: vec![("web".into(), waiting)] };
+    let snapshot = Cluster::new(1000).with(&[resize(4), wait]).save();
 
-    for (created_ms, in_backup) in [(1000, 0), (9000, 4)] {
-        let mut cluster = Cluster::new(created_ms).with(&write(present));
+    for (created_ms, instances, waits) in [(1000, 1, false), (9000, 4, true)] {
+        let mut cluster = Cluster::new(created_ms).with(&[resize(1)]);
         cluster.restore(&snapshot, RestoreScope::Secondary);
         let restored = cluster.state.sizes().get(&"web".into()).unwrap();
-        assert_eq!(restored.get("dc1"), Some(TargetSize { in_backup, ..present }));
+        assert_eq!(restored.get("dc1").unwrap().instances, instances);
+        assert_eq!(cluster.state.failovers().get(&"web".into()).is_some(), waits);
     }
 }
 
@@ -419,4 +423,48 @@ fn a_restore_neither_revives_dead_nodes_nor_outdates_running_ones() {
     cluster.apply(&saved[0]);
     let node = cluster.state.catalog().host(&"dead".into()).unwrap().node();
     assert_eq!((node.value.unconfirmed, node.modify_index), (None, restored_at));
+}
+
+#[test]
+fn an_instance_has_started_if_the_backup_or_the_present_catalog_knows_that() {
+    use api::catalog::{
+        CatalogService,
+        CheckStatus::{self, Critical, Passing},
+        HealthCheck, Registration, SERF_HEALTH,
+    };
+
+    let register = |status: &CheckStatus| {
+        let mut registration = Registration::default();
+        registration.node.name = "running".into();
+        registration.node.tagged_addresses.insert("lan".into(), "10.0.0.1".into());
+        registration.service =
+            Some(CatalogService { id: "web".into(), name: "web".into(), ..Default::default() });
+        registration.checks = vec![
+            HealthCheck { id: SERF_HEALTH.into(), status: Passing, ..Default::default() },
+            HealthCheck {
+                id: "up".into(),
+                service_id: "web".into(),
+                status: *status,
+                ..Default::default()
+            },
+        ];
+        WriteOp::Register(registration.into())
+    };
+    let is_starting = |saved: &[CheckStatus], present: &[CheckStatus]| {
+        let snapshot = Cluster::new(1000).with(&Vec::from_iter(saved.iter().map(register))).save();
+        let mut cluster = Cluster::new(9000).with(&Vec::from_iter(present.iter().map(register)));
+        let parts = cluster.stage(&snapshot, 1000);
+        cluster.apply(&WriteOp::RestoreSnapshot {
+            id: ID,
+            parts,
+            scope: RestoreScope::Secondary,
+            now_ms: None,
+            marks_nodes: true,
+            notes_sizes: true,
+        });
+        cluster.state.catalog().host(&"running".into()).unwrap().check("up").unwrap().is_starting
+    };
+    assert!(is_starting(&[Critical], &[Critical]));
+    assert!(!is_starting(&[Passing], &[Critical]));
+    assert!(!is_starting(&[Critical], &[Passing, Critical]));
 }

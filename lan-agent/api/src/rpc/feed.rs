@@ -35,6 +35,9 @@ pub struct FeedRequest {
     /// Index of the mirrored links of gateways; `None` from versions that do not mirror them.
     #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
     pub gateways: Option<u64>,
+    /// Version of the mirrored failovers; `None` from versions that do not mirror them.
+    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
+    pub failovers: Option<u64>,
 }
 
 /// A page of the changes up to a version of the catalog.

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::{Day, TICK, TIMERS_TIME};
 use crate::judge::{
-    DATACENTERS, FORGETTING_BEGINS, SETTLING_TIME, datacenter_name,
+    DATACENTERS, SETTLING_TIME, SIZE_TIME, datacenter_name,
     federation::{Federation, service_name},
     incident::Incident,
     reference::{Routing, is_near},
@@ -125,7 +125,7 @@ impl Day {
     }
 
     pub(super) fn check_unchanged(&mut self, before: &[Routing], callers: &[usize]) {
-        let may_forget = self.federation.cluster.now() > FORGETTING_BEGINS;
+        let may_forget = self.federation.cluster.now() + TIMERS_TIME > self.morning + SIZE_TIME;
         for (service, (before, after)) in before.iter().zip(self.observe()).enumerate() {
             if !(may_forget && self.services[service].has_lost_instances()) {
                 let is_unchanged = callers.iter().all(|dc| is_near(&[before[*dc]], &[after[*dc]]));

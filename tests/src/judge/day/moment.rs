@@ -93,12 +93,19 @@ impl Day {
             return;
         }
 
+        let usual = truth.simplest(Network::Intact, None);
+        if is_over(truth.first_deployed) {
+            let moved = truth.moved(routing, &usual);
+            self.verdict.statistics.add_routine(truth.story.policy, moved);
+        }
+
         let may_move = truth.story.policy.asks_for_moves()
             || truth.may_look_damaged
             || !is_over(truth.first_deployed);
-        let stays = may_move || is_near(routing, &truth.simplest(Network::Intact, None));
+        let stays = may_move || is_near(routing, &usual);
         let alerts = self.federation.alerts(service);
-        self.check(Property::Quiet, service, stays && alerts.is_empty(), || {
+        let is_silent = alerts.is_empty() || truth.may_look_damaged;
+        self.check(Property::Quiet, service, stays && is_silent, || {
             format!("lookups go to {routing:.2?}, with alerts in {alerts:?}")
         });
     }
@@ -131,7 +138,6 @@ impl Day {
             self.verdict.statistics.flapping.add(totals);
         }
 
-        // Equal datacenters wait for their hold-down times even if one of them carries all three.
         let is_repaired =
             (0..DATACENTERS).all(|dc| !truth.is_damaged(dc)) && !truth.may_look_damaged;
         if is_repaired && standard == Standard::KnownDemand && network == Network::Intact {

@@ -56,7 +56,6 @@ impl Day {
         self.start_servers_alone(dc);
         self.federation.run(SETTLING_TIME);
         self.check_restore(dc);
-        self.services.iter_mut().for_each(|truth| truth.forget_deployments(dc));
     }
 
     pub(super) fn check_leader_without_wan(&mut self) {

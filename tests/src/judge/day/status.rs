@@ -102,7 +102,9 @@ impl Day {
         let truth = &self.services[service];
         let has_incident = self.federation.network != Network::Intact || self.drained.is_some();
         let is_over = |time: Option<Duration>| time.is_none_or(|time| now >= time + TIMERS_TIME);
-        if has_incident || !is_over(truth.disturbed) || !is_over(self.recovered) {
+        let is_settled = is_over(truth.disturbed) && is_over(self.recovered);
+        // Nobody can tell a dead machine that stays registered from one that has crashed.
+        if has_incident || !is_settled || truth.has_dead_machines || truth.may_look_damaged {
             return;
         }
 

@@ -16,7 +16,7 @@ use api::{
     rpc::RpcError,
 };
 use primitives::hash::hash;
-use state::{catalog::CatalogPart, view::CurrentState};
+use state::catalog::CatalogPart;
 use topology::Datacenter;
 
 use crate::{
@@ -84,7 +84,7 @@ struct RulesVersion {
     /// Index of the last change of any resolver for a service lookup, or of any prepared query for
     /// the run of a query.
     rules: u64,
-    /// The indexes of the service's stored failover and sizes; 0 for a record that does not exist.
+    /// The indexes of the service's failover in the callers' datacenter, and of its sizes; 0 for a record that does not exist.
     records: [u64; 2],
     /// The value of [`FederationView::drain_effect`].
     drains: u64,
@@ -154,7 +154,7 @@ impl Failover {
         }
 
         // Read the versions before the view, so that a concurrent change invalidates the decision.
-        let rules = self.rules_version(&states.local, key);
+        let rules = self.rules_version(states, key);
         let view = self.view_for(states, key.remote_caller.as_ref())?;
         // The effect of drains can return to an earlier value, so it must be that of the view.
         let rules = RulesVersion { drains: view.drain_effect(), ..rules };
@@ -202,7 +202,7 @@ impl Failover {
         states: &mut RequestStates<'_>,
         key: &DecisionKey,
     ) -> bool {
-        let rules = self.rules_version(&states.local, key);
+        let rules = self.rules_version(states, key);
         let mut version = |dc: &Datacenter, part| {
             if dc == self.home() {
                 Some(query::version(&states.local, part))
@@ -215,10 +215,13 @@ impl Failover {
             && cached.versions.iter().all(|(dc, part, known)| version(dc, part) == *known)
     }
 
-    fn rules_version(&self, state: &CurrentState, key: &DecisionKey) -> RulesVersion {
+    fn rules_version(&self, states: &mut RequestStates<'_>, key: &DecisionKey) -> RulesVersion {
         let service = key.subject.as_service().map(|service| &service.name);
         let caller = key.remote_caller.as_ref().unwrap_or(self.home());
-        let indexes = |name| [state.failovers().index_of(name), state.sizes().index_of(name)];
+        let mirror = key.remote_caller.as_ref().and_then(|dc| states.mirror(dc));
+        let state = &*states.local;
+        let failovers = mirror.as_deref().unwrap_or(state).failovers();
+        let indexes = |name| [failovers.index_of(name), state.sizes().index_of(name)];
         RulesVersion {
             federation: self
                 .federation_versions(&key.subject)

@@ -2,15 +2,16 @@
 //! their drains and their stored ceilings. Pure functions.
 
 use api::{
-    catalog::{Text, Unconfirmed, fold},
+    catalog::{Text, Unconfirmed},
+    config_entry::ConfigEntries,
     failover_policy::{ErrorResponse, InstanceCount, MinHealthy},
     gateway_mode::GatewayMode,
     rpc::RpcError,
 };
 use state::{
     caller_limits::PathFailure,
-    failovers::{CeilingCause, ReturnPhase, ServiceFailover, StoredCeiling},
-    sizes::{Amount, LookupScope, ServiceSizes, TargetSize},
+    failovers::{ServiceFailover, StoredCeiling},
+    sizes::{InstanceFilter, LookupScope, ServiceSizes, TargetSize},
 };
 use topology::Datacenter;
 use wan_federation::{DatacenterHealth, health::Degradation};
@@ -18,11 +19,14 @@ use wan_federation::{DatacenterHealth, health::Degradation};
 use super::{
     ceiling::{Evidence, TargetStatus},
     plan::{FailoverPlan, gateway_lookup},
-    record_format::stored_ceiling,
 };
 use crate::failover::facts::{
-    outages::MirrorState, scope, size, subject::FailoverSubject, target::FailoverTarget,
-    view::FederationView, waits::awaits_permission,
+    outages::MirrorState,
+    scope,
+    size::{self, WeightedSize},
+    subject::FailoverSubject,
+    target::{FailoverTarget, narrow},
+    view::FederationView,
 };
 
 /// A target with what the decision needs to know about it.
@@ -37,6 +41,8 @@ pub struct Candidate {
     pub size: TargetSize,
     /// Whether the policy declares the normal size.
     pub is_declared: bool,
+    /// Whether this is the target of a tag or subset that has no records yet.
+    pub follows_whole_service: bool,
 }
 
 impl Candidate {
@@ -46,13 +52,6 @@ impl Candidate {
     }
 }
 
-/// Sets the floors of all candidates of a plan.
-pub(crate) fn compare(plan: &FailoverPlan, candidates: &mut [Candidate]) {
-    let mut statuses = Vec::from_iter(candidates.iter().map(|candidate| candidate.status));
-    plan.comparison().set_floors(&mut statuses);
-    candidates.iter_mut().zip(statuses).for_each(|(candidate, status)| candidate.status = status);
-}
-
 /// The targets of one lookup.
 pub struct Targets<'a> {
     pub(crate) view: &'a FederationView,
@@ -60,6 +59,7 @@ pub struct Targets<'a> {
     scope: LookupScope,
     /// The description of the scope.
     scope_name: String,
+    is_service: bool,
     /// The records of the service. A prepared query has none, and so no hold-down time.
     record: Option<&'a ServiceFailover>,
     sizes: Option<&'a ServiceSizes>,
@@ -78,12 +78,13 @@ impl<'a> Targets<'a> {
             plan,
             scope_name: scope::describe(&scope),
             scope,
+            is_service: service.is_some(),
             record: service.and_then(|lookup| view.failover(&lookup.name)),
             sizes: service.and_then(|lookup| view.sizes(&lookup.name)),
         }
     }
 
-    /// Returns all targets in order of preference, after their comparison.
+    /// Returns all targets in order of preference.
     pub fn all(&self) -> Result<Vec<Candidate>, RpcError> {
         self.with_substitutes(self.requested()?)
     }
@@ -97,23 +98,15 @@ impl<'a> Targets<'a> {
         requested: Candidate,
     ) -> Result<Vec<Candidate>, RpcError> {
         let others = self.plan.targets[1..].iter().map(|target| self.candidate(target));
-        let mut all = [Ok(requested)].into_iter().chain(others).collect::<Result<Vec<_>, _>>()?;
-        compare(self.plan, &mut all);
-        Ok(all)
-    }
-
-    /// Returns whether the lookup selects a tag or subset that has no records yet.
-    pub(crate) fn follows_whole_service(&self) -> bool {
-        !self.scope_name.is_empty()
-            && self.sizes.is_none_or(|sizes| !sizes.scopes.contains(&self.scope))
+        [Ok(requested)].into_iter().chain(others).collect()
     }
 
     /// Returns whether the requested instances answer although their checks fail ([`super::check_limit`]). A drain
     /// overrides that: the checks in a drained datacenter fail because its instances are stopped.
     pub(crate) fn ignores_checks(&self, Candidate { target, status, .. }: &Candidate) -> bool {
-        self.record.is_some_and(|record| {
-            record.ignores_checks && record.target == target.name(self.view.home())
-        }) && status.reachable
+        let unchecked = self.record.and_then(|record| record.unchecked_target.as_ref());
+        unchecked.is_some_and(|name| *name == target.name(self.view.home()))
+            && status.reachable
             && status.drained == 0
             && status.count.healthy + status.count.failing > 0
     }
@@ -123,15 +116,17 @@ impl<'a> Targets<'a> {
         let dc = target.datacenter(view);
         let name = scope::target_name(target.name(view.home()), &self.scope_name);
         let count = self.count(target)?;
-        let stored = self.stored(target, &name, count)?;
-        let (mut size, normal) = self.size_and_normal(target, &name, count, stored.as_ref())?;
+        let own = self.record.and_then(|record| record.ceiling(&name)).cloned();
+        let follows_whole_service = own.is_none() && self.is_new_selection(&name);
+        let stored =
+            if follows_whole_service { self.inherited_ceiling(target, &name, count)? } else { own };
+        let may_have_waited = self.is_service && target.dc.is_none() && view.awaits_earlier_waits();
+        let assumed = || StoredCeiling { target: name.clone(), ..StoredCeiling::default() };
+        let stored = stored.or_else(|| may_have_waited.then(assumed));
+        let (size, WeightedSize { normal, counted }, has_failures) =
+            self.size(target, &name, count)?;
         let is_declared = self.declared_size(target).is_some();
         let unselected = self.unselected(target, count)?;
-
-        // Instances that are only unconfirmed have not been stopped.
-        let drained = view.drained_percent(dc, &target.service);
-        size.awaits_stopped |=
-            size.stopped > 0 && (drained > 0 || count.available + count.unconfirmed == 0);
 
         let health = view.health(dc);
         let mirror = view.mirror_state(dc);
@@ -143,9 +138,8 @@ impl<'a> Targets<'a> {
             count,
             unselected,
             normal,
-            has_failed: size.has_failed() || unselected.0 < unselected.1,
-            earlier: if is_declared { 0 } else { size::earlier(size, count) },
-            floor: 0,
+            counted,
+            has_failures: has_failures || unselected.0 < unselected.1,
             reachable: health.accepts_requests()
                 && mirror < MirrorState::Outdated
                 && self.has_gateways(dc)?,
@@ -162,13 +156,13 @@ impl<'a> Targets<'a> {
                 .and_then(|limit| limit.path.as_ref())
                 .is_some_and(PathFailure::is_confirmed),
             errors: errors.map(|errors| errors.percent),
-            drained,
+            drained: view.drained_percent(dc, &target.service),
             weight: policy.mode.weights().and_then(|weights| weights.get(dc)).copied().unwrap_or(0),
             stored: stored.as_ref().map(|stored| stored.percent),
-            awaits_permission: stored.as_ref().is_some_and(awaits_permission),
-            only_warns: false,
+            awaits_permission: stored.as_ref().is_some_and(StoredCeiling::awaits_permission),
         };
-        Ok(Candidate { target: target.clone(), name, status, stored, size, is_declared })
+        let target = target.clone();
+        Ok(Candidate { target, name, status, stored, size, is_declared, follows_whole_service })
     }
 
     fn count(&self, target: &FailoverTarget) -> Result<InstanceCount, RpcError> {
@@ -203,90 +197,105 @@ impl<'a> Targets<'a> {
         Ok((all.healthy.saturating_sub(count.healthy), all.total.saturating_sub(count.total)))
     }
 
-    /// Returns the stored ceiling of a target. A tag or subset that has no records yet uses the stored ceiling of the
-    /// whole service if that is 0 or rising, unless all unhealthy instances are outside the tag or subset.
-    fn stored(
+    fn is_new_selection(&self, name: &Text) -> bool {
+        !self.scope_name.is_empty() && self.stored_size(name).is_none()
+    }
+
+    /// Returns the ceiling with which the target of a new tag or subset starts: the lowest one of its whole service, and of the
+    /// other selections that contain all of its instances.
+    fn inherited_ceiling(
         &self,
         target: &FailoverTarget,
         name: &Text,
         count: InstanceCount,
     ) -> Result<Option<StoredCeiling>, RpcError> {
-        let Some(record) = self.record else { return Ok(None) };
-
-        if !self.follows_whole_service() {
-            return Ok(stored_ceiling(record, name, count));
+        let dc = target.datacenter(self.view);
+        let mut lowest: Option<&StoredCeiling> = None;
+        for stored in self.record.iter().flat_map(|record| &record.ceilings) {
+            let applies = scope::is_whole_target(&stored.target, &target.service, dc)
+                || (count.total > 0 && self.count_within(target, &stored.target)? == count.total);
+            if applies && lowest.is_none_or(|lowest| stored.percent < lowest.percent) {
+                lowest = Some(stored);
+            }
         }
-
-        let whole = target.whole_service();
-        let all = self.view.count(whole.datacenter(self.view), &whole.count_lookup(None))?;
-        let is_unaffected = count.healthy == count.total && all.healthy < all.total;
-        let of_whole = stored_ceiling(record, &whole.name(self.view.home()), all);
-        let has_left =
-            |stored: &StoredCeiling| stored.percent == 0 || stored.phase == ReturnPhase::Rising;
-        let inherited = of_whole.filter(|stored| has_left(stored) && !is_unaffected);
-        Ok(inherited.map(|stored| StoredCeiling { target: name.clone(), normal: 0, ..stored }))
+        Ok(lowest.map(|stored| StoredCeiling { target: name.clone(), ..stored.clone() }))
     }
 
-    /// Returns the size of a target's instances, and the normal size of what `count` covers.
-    fn size_and_normal(
+    /// Counts the instances of a target that also belong to the target with the name `other`, if that is one of a tag or subset.
+    fn count_within(&self, target: &FailoverTarget, other: &str) -> Result<usize, RpcError> {
+        let dc = target.datacenter(self.view);
+        let mut scopes = self.sizes.iter().flat_map(|sizes| &sizes.scopes);
+        let scope = scopes.find(|scope| scope::describe(scope) == scope::scope_of(other));
+        let Some(scope) = scope.filter(|_| scope::datacenter_of(other) == dc.as_str()) else {
+            return Ok(0);
+        };
+
+        let resolver = self.view.rules().config_entries().resolver(&target.service);
+        let subset = scope.subset.as_ref().and_then(|name| resolver?.subsets.get(name));
+        let expression = subset.map(|subset| subset.filter_text.clone()).unwrap_or_default();
+        let mut lookup = target.count_lookup(self.scope.filter.as_deref());
+        narrow(&mut lookup.selection, &InstanceFilter { expression, ..Default::default() });
+        scope.filter.iter().for_each(|filter| narrow(&mut lookup.selection, filter));
+        Ok(self.view.count(dc, &lookup)?.total)
+    }
+
+    fn stored_size(&self, name: &Text) -> Option<TargetSize> {
+        self.sizes?.get(name)
+    }
+
+    /// Returns the size of a target's instances, its weights for what `count` covers, and [`TargetStatus::has_failures`].
+    fn size(
         &self,
         target: &FailoverTarget,
         name: &Text,
         count: InstanceCount,
-        stored: Option<&StoredCeiling>,
-    ) -> Result<(TargetSize, u64), RpcError> {
+    ) -> Result<(TargetSize, WeightedSize, bool), RpcError> {
         if target.selection.connect {
             // Sizes count instances, not proxies, so assume that the same part of the proxies is missing. With a normal
             // size of 10, and 5 registered instances with 5 proxies, 10 proxies are normal.
             let mut service = target.clone();
             service.selection.connect = false;
             let instances = self.count(&service)?;
-            let (size, normal) = self.size_and_normal(&service, name, instances, stored)?;
-            let scaled = (normal * count.total_weight).checked_div(instances.total_weight);
-            return Ok((size, scaled.unwrap_or(count.total_weight).max(count.healthy_weight)));
+            let (size, weighted, has_failures) = self.size(&service, name, instances)?;
+            let [normal, counted] = [weighted.normal, weighted.counted].map(|weight| {
+                let scaled = (weight * count.total_weight).checked_div(instances.total_weight);
+                scaled.unwrap_or(count.total_weight).max(count.healthy_weight)
+            });
+            return Ok((size, WeightedSize { normal, counted }, has_failures));
         }
 
-        let size = match self.sizes.and_then(|sizes| sizes.get(name)) {
-            Some(known) => self.present_size(target, known, count)?,
-            None => self.first_size(target, count, stored)?,
-        };
-
-        let normal =
-            match (self.declared_size(target), size::normal(size, &self.plan.policy).weight) {
-                (Some(declared), _) => declared,
-                // Instances that start for the first time get their lookups by the rules for a return.
-                (None, 0) => count.total_weight,
-                (None, observed) => observed,
-            };
-        Ok((size, normal))
+        let size = self.present_size(target, name, count)?;
+        let declared = self.declared_size(target);
+        let weighted = declared.map(|normal| WeightedSize { normal, counted: normal });
+        // Nobody scales in to no instance, or below the declared size, and expects the lookups to stay.
+        let has_failures = size::missing(size, count) > 0
+            && (size::failed(size, count) > 0 || count.healthy == 0 || declared.is_some());
+        Ok((size, weighted.unwrap_or_else(|| size::weighted(size, count)), has_failures))
     }
 
-    /// Returns the present size of a target whose stored size is `known`.
     fn present_size(
         &self,
         target: &FailoverTarget,
-        known: TargetSize,
+        name: &Text,
         count: InstanceCount,
     ) -> Result<TargetSize, RpcError> {
-        let dc = target.datacenter(self.view);
-        let size = self.view.follow(
-            known,
-            dc,
-            &target.count_lookup(self.scope.filter.as_deref()),
-            count,
-        )?;
-        if count.total > 0 || known.healthy.is_empty() || known.failed > 0 {
-            return Ok(size);
-        }
+        let Self { view, .. } = self;
+        let dc = target.datacenter(view);
+        let whole_lookup = || FailoverTarget::local(target.service.clone()).count_lookup(None);
+        let Some(stored) = self.stored_size(name) else {
+            // Instances that are spare for the whole service are spare for its tags, too.
+            let whole = if count.failed() > 0 { view.count(dc, &whole_lookup())? } else { count };
+            return Ok(size::first(count, view.failed_instances(&target.service, dc, whole)));
+        };
 
         // If the whole service has lost no instance, the last ones have only lost their tag, as in a planned switchover.
-        let whole = FailoverTarget::local(target.service.clone());
-        let Some(before) = self.sizes.and_then(|sizes| sizes.get(&whole.name(dc))) else {
-            return Ok(size);
-        };
-        let healthy = self.view.count(dc, &whole.count_lookup(None))?.healthy as u64;
-        let is_retagged = healthy >= before.healthy.instances.max(1);
-        Ok(if is_retagged { TargetSize::default() } else { size })
+        if count.total == 0
+            && let Some(whole) = view.whole_size(&target.service, dc)
+            && view.count(dc, &whole_lookup())?.healthy as u64 >= whole.instances.max(1)
+        {
+            return Ok(TargetSize::default());
+        }
+        Ok(if view.state(dc).is_some() { size::present(stored, count) } else { stored })
     }
 
     /// A policy declares the sizes of the requested service or subset, and of no other.
@@ -296,29 +305,6 @@ impl<'a> Targets<'a> {
             == (&requested.service, &requested.selection.filter);
         let declared = self.plan.policy.normal_sizes.get(target.datacenter(self.view));
         declared.filter(|_| is_same && self.scope.filter.is_none()).map(|size| u64::from(*size))
-    }
-
-    /// Returns the size of a target that the records lack: its service has just got a policy, the scope is new, or the
-    /// leader has an earlier version. At most as many instances have failed as in the whole service.
-    fn first_size(
-        &self,
-        target: &FailoverTarget,
-        count: InstanceCount,
-        stored: Option<&StoredCeiling>,
-    ) -> Result<TargetSize, RpcError> {
-        let dc = target.datacenter(self.view);
-        let mut size = size::first(count, 0);
-        if count.healthy < count.total {
-            size = size::first(count, self.view.failed_instances(dc, &fold(&target.service))?);
-        }
-
-        // A ceiling from an earlier version has the only record of the missing instances.
-        let known = size::normal(size, &self.plan.policy).weight;
-        let stored = stored.filter(|stored| stored.cause != CeilingCause::Deployment);
-        let weight = stored.map_or(0, |stored| stored.normal.saturating_sub(known));
-        let mean = count.total_weight.checked_div(count.total as u64).unwrap_or(1).max(1);
-        size.lost = size.lost.plus(Amount { instances: weight.div_ceil(mean), weight });
-        Ok(size)
     }
 
     /// Returns whether the mesh gateways that callers need to reach `dc` are working; `true` if the

@@ -10,35 +10,21 @@
 //! | its mirror is from before an outage ([`crate::failover::facts::outages`]) | 0 |
 //! | fewer instances than `min_healthy` | 0; with `spill`, the healthy part of the minimum |
 //! | missing instances ([`crate::failover::facts::size`]) | `healthy / (normal * return_healthy)`, as sums of weights |
-//! | instances that were stopped cleanly, and are not back | `2 * healthy / earlier size` |
 //! | a drain | the part that has not moved |
 //! | a lossy, slow or leaderless datacenter, or a lagging mirror | the part that its substitutes cannot carry |
 //! | callers cannot connect to its instances ([`crate::failover::signals`]) | 0 |
 //! | errors | the step of the move, or the part that its substitutes cannot carry |
 //! | the leader has stored a ceiling ([`crate::failover::returns::progress`]) | the stored ceiling |
 //!
-//! The row for missing instances only applies with `by_capacity`, `weights` or a stored ceiling, and never
-//! with `spill`. In a plain order of preference, missing instances move no lookups while `min_healthy` is met.
+//! Missing instances only count with `by_capacity` or `weights`, in a target that is completely drained or has a stored ceiling,
+//! and if the policy overflows and fewer than half of the counted instances are healthy.
 //!
-//! The rows about instances and the stored ceiling are Causeway's own caution, unless they are a number in `min_healthy` or a manual
-//! return. They do not take the ceiling below the *floor* that [`super::comparison`] sets.
-//!
-//! Example with `by_capacity`: ten instances of weight 1, and `return_healthy` is 80 %. Four fail, so the
-//! ceiling is 6 / (10 * 0.8) = 0.75, and the leader stores 75 %. The four are deregistered: the normal
-//! size is still 10. Four new ones pass: the stored ceiling is now the lowest limit, until the leader
-//! raises it.
+//! Example: ten instances of weight 1, and `return_healthy` is 80 %. Six fail, so the ceiling is 4 / (10 * 0.8) = 0.5, and the
+//! leader stores 50 %. Six new ones pass: the stored ceiling is now the lowest limit, until the leader raises it.
 
 use answers::forecast::Reason;
-use api::{
-    failover_policy::{FailoverMode, FailoverPolicy, InstanceCount, MinHealthy, ReturnMode},
-    rpc::operation::OVERLOAD_PERCENT,
-};
+use api::failover_policy::{FailoverMode, FailoverPolicy, InstanceCount, ReturnMode};
 use state::failovers::StoredCeiling;
-
-use crate::failover::facts::waits::awaits_permission;
-
-/// A load above this is an overload. Capacity planned for the loss of one of two datacenters carries twice its normal load.
-pub(super) const LOAD_MAX: f64 = OVERLOAD_PERCENT as f64 / 100.0;
 
 /// The facts about a target from which its ceiling is calculated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -49,12 +35,10 @@ pub struct TargetStatus {
     pub unselected: (usize, usize),
     /// The normal size, as a sum of weights. Only a declared size can be less than `count.healthy_weight`.
     pub normal: u64,
-    /// Whether an instance is missing because it has failed, and not only because of a deployment.
-    pub has_failed: bool,
-    /// The size before instances were stopped cleanly, while they are expected back; otherwise 0.
-    pub earlier: u64,
-    /// The percentage of its lookups that the target must accept, because other targets would be overloaded.
-    pub floor: u8,
+    /// The part of `normal` that is healthy or has failed; all of a declared size.
+    pub counted: u64,
+    /// Whether instances are missing for another reason than a deployment or scaling in.
+    pub has_failures: bool,
     /// Whether the callers can reach the target: its datacenter accepts requests, has updated its mirror since its last
     /// outage, and any mesh gateways on the route are working.
     pub reachable: bool,
@@ -75,8 +59,6 @@ pub struct TargetStatus {
     pub stored: Option<u8>,
     /// Whether the stored ceiling waits for an operator if the return is manual.
     pub awaits_permission: bool,
-    /// Whether all instances that count as healthy only do so in [`Self::with_warnings`].
-    pub only_warns: bool,
 }
 
 /// Whether the instances of a target are confirmed. For a lost datacenter, [`TargetStatus::reachable`] says all.
@@ -91,7 +73,7 @@ pub enum Evidence {
 }
 
 /// The limits on the lookups of a target, as in the table in the module documentation; `instances`
-/// covers the three rows about instances. Each is between 0 (accepts no lookups) and 1 (accepts all),
+/// covers the two rows about instances. Each is between 0 (accepts no lookups) and 1 (accepts all),
 /// and [`Ceiling::value`] is the lowest.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Ceiling {
@@ -102,8 +84,6 @@ pub struct Ceiling {
     pub path: f64,
     pub errors: f64,
     pub stored: f64,
-    /// Replaces `instances` and `stored` if it is higher.
-    pub floor: f64,
     pub evidence: Evidence,
 }
 
@@ -118,13 +98,20 @@ impl TargetStatus {
         self.reachable && self.fulfilment(policy) >= 1.0
     }
 
-    /// Returns whether the target has recovered enough to take lookups back: it meets both `return_healthy`
-    /// and `min_healthy`. With `spill`, one healthy instance replaces `min_healthy`, because the target may
-    /// be smaller than that minimum by design.
+    /// Returns whether the target may take all its lookups back: it meets both `min_healthy` and `return_healthy`.
     pub fn is_complete(&self, policy: &FailoverPolicy) -> bool {
-        let is_spill = policy.mode == FailoverMode::Spill;
-        let may_answer = if is_spill { self.is_usable() } else { self.is_sufficient(policy) };
-        may_answer && self.health(policy) >= 1.0
+        self.may_answer(policy) && self.health(policy, self.normal) >= 1.0
+    }
+
+    /// Returns whether the ceiling may rise. If the policy does not overflow, it waits for the failed instances.
+    pub fn has_recovered(&self, policy: &FailoverPolicy) -> bool {
+        self.may_answer(policy) && (policy.overflows() || self.health(policy, self.counted) >= 1.0)
+    }
+
+    /// Returns whether a lower ceiling needs an alert, and an operator if the return is manual.
+    pub fn has_failed(&self, policy: &FailoverPolicy) -> bool {
+        let is_serious = self.is_below_half() || !self.is_sufficient(policy);
+        self.has_failures && (is_serious || policy.returns == ReturnMode::Manual)
     }
 
     /// Returns whether anything but a drain limits the target, or instances are missing. A target that never had
@@ -141,26 +128,23 @@ impl TargetStatus {
     /// Returns the status that the target would have if all its instances failed.
     pub fn failed(self) -> Self {
         let InstanceCount { total, total_weight, .. } = self.count;
-        Self {
-            count: InstanceCount { total, total_weight, ..InstanceCount::default() },
-            floor: 0,
-            ..self
-        }
+        Self { count: InstanceCount { total, total_weight, ..InstanceCount::default() }, ..self }
     }
 
     /// Returns the status that the target would have if nothing limited it: reachable, not drained, and at
-    /// its normal size. A target that never had instances still has none.
+    /// its normal size. A target without a size has its starting instances.
     pub fn intact(self) -> Self {
-        let normal = self.capacity();
+        let normal = if self.capacity() > 0 { self.capacity() } else { self.count.total_weight };
         let mean = self.count.total_weight.checked_div(self.count.total as u64).unwrap_or(1);
         let healthy = normal.div_ceil(mean.max(1)) as usize;
         let count = InstanceCount { healthy, healthy_weight: normal, ..self.count };
         let unselected = (self.unselected.1, self.unselected.1);
-        Self { count, unselected, normal, reachable: true, weight: self.weight, ..Self::default() }
+        let intact = Self { reachable: true, weight: self.weight, ..Self::default() };
+        Self { count, unselected, normal, counted: normal, ..intact }
     }
 
     pub fn with_stored(self, stored: Option<&StoredCeiling>) -> Self {
-        let awaits_permission = stored.is_some_and(awaits_permission);
+        let awaits_permission = stored.is_some_and(StoredCeiling::awaits_permission);
         Self { stored: stored.map(|ceiling| ceiling.percent), awaits_permission, ..self }
     }
 
@@ -169,7 +153,6 @@ impl TargetStatus {
     pub fn with_warnings(mut self) -> Self {
         let count = &mut self.count;
         if count.available > count.healthy && count.available_weight > count.healthy_weight {
-            self.only_warns = count.healthy == 0;
             count.healthy = count.available;
             count.healthy_weight = count.available_weight;
             count.weight_max = count.available_weight_max;
@@ -181,14 +164,22 @@ impl TargetStatus {
         self.awaits_permission && policy.returns == ReturnMode::Manual
     }
 
-    /// Returns how much the callers of the target are assumed to ask, as a sum of weights.
-    pub fn demand(&self) -> u64 {
-        self.normal.max(self.earlier)
-    }
-
     /// Returns the capacity that the target has if it is intact.
     pub fn capacity(&self) -> u64 {
         self.normal.max(self.count.healthy_weight)
+    }
+
+    /// With `spill`, one healthy instance replaces `min_healthy`, because the target may be smaller than that by design.
+    fn may_answer(&self, policy: &FailoverPolicy) -> bool {
+        if policy.mode == FailoverMode::Spill {
+            self.is_usable()
+        } else {
+            self.is_sufficient(policy)
+        }
+    }
+
+    fn is_below_half(&self) -> bool {
+        2 * self.count.healthy_weight < self.counted
     }
 
     /// Returns how much of `min_healthy` is met: 1 or more if the instances are enough.
@@ -197,13 +188,13 @@ impl TargetStatus {
             return 0.0;
         }
         let healthy = self.count.healthy + self.unselected.0;
-        policy.min_healthy.fulfilment(InstanceCount { healthy, ..self.count }, self.normal)
+        policy.min_healthy.fulfilment(InstanceCount { healthy, ..self.count }, self.counted)
     }
 
-    /// Returns the healthy capacity divided by the capacity that `return_healthy` requires. With a normal
-    /// size of 10 and 80 %, a healthy capacity of 6 gives 6 / 8 = 0.75, and one of 10 gives 1.25.
-    fn health(&self, policy: &FailoverPolicy) -> f64 {
-        let required = self.normal * u64::from(policy.return_healthy.0);
+    /// Returns the healthy capacity divided by the capacity that `return_healthy` requires. With a
+    /// `size` of 10 and 80 %, a healthy capacity of 6 gives 6 / 8 = 0.75, and one of 10 gives 1.25.
+    fn health(&self, policy: &FailoverPolicy, size: u64) -> f64 {
+        let required = size * u64::from(policy.return_healthy.0);
         (self.count.healthy_weight * 100) as f64 / required.max(1) as f64
     }
 }
@@ -212,58 +203,37 @@ impl Ceiling {
     /// Returns the limits that only depend on the target itself. `degraded` is always 1, and `errors`
     /// may be too low: [`ceilings`] corrects them by what the other targets can carry.
     pub fn of(policy: &FailoverPolicy, target: &TargetStatus) -> Self {
-        // In a plain order of preference, a target keeps all lookups until it falls below `min_healthy`.
-        let is_proportional = policy.mode.is_proportional() || target.stored.is_some();
+        let is_proportional = policy.mode.is_proportional()
+            || target.stored.is_some()
+            || target.drained == 100
+            || (policy.overflows() && target.is_below_half());
         let instances = match target.fulfilment(policy) {
-            fulfilment if policy.mode == FailoverMode::Spill => fulfilment,
+            fulfilment @ ..1.0 if policy.mode == FailoverMode::Spill => fulfilment,
             ..1.0 => 0.0,
-            _ if is_proportional => target.health(policy),
+            _ if is_proportional => target.health(policy, target.normal).min(1.0),
             _ => 1.0,
         };
-        let restart = LOAD_MAX * target.count.healthy_weight as f64 / target.earlier.max(1) as f64;
-        let stored = f64::from(target.stored.unwrap_or(100)) / 100.0;
-
-        // The floor overrules no operator, and moves no lookups back to unconfirmed instances.
-        let mut floor = f64::from(target.floor) / 100.0;
-        if matches!(policy.min_healthy, MinHealthy::Instances(_)) && !target.is_sufficient(policy) {
-            floor = floor.min(instances);
-        }
-        if target.needs_permission(policy) || target.evidence == Evidence::Awaited {
-            floor = floor.min(stored);
-        }
 
         Self {
             drain: 1.0 - f64::from(target.drained) / 100.0,
             reach: f64::from(target.reachable),
-            instances: instances.min(restart).min(1.0),
+            instances,
             degraded: 1.0,
             path: f64::from(!target.is_blocked),
             errors: f64::from(target.errors.unwrap_or(100)) / 100.0,
-            stored,
-            floor,
+            stored: f64::from(target.stored.unwrap_or(100)) / 100.0,
             evidence: target.evidence,
         }
     }
 
     /// Returns the lowest limit.
     pub fn value(&self) -> f64 {
-        self.by_condition().min(self.drain).min(self.stored.max(self.floor))
-    }
-
-    /// Returns the ceiling without the limits that take all lookups away.
-    pub(super) fn without_zeros(mut self) -> Self {
-        let Self { drain, instances, degraded, path, errors, stored, .. } = &mut self;
-        for limit in [drain, instances, degraded, path, errors, stored] {
-            if *limit == 0.0 {
-                *limit = 1.0;
-            }
-        }
-        self
+        self.by_condition().min(self.drain).min(self.stored)
     }
 
     /// Returns the lowest limit that the present condition of the target causes, without the drain and the stored ceiling.
     pub fn by_condition(&self) -> f64 {
-        self.instances.max(self.floor).min(self.errors).min(self.by_connection())
+        self.instances.min(self.errors).min(self.by_connection())
     }
 
     /// Returns the lowest limit that the connection between the callers and the target causes.
@@ -284,7 +254,7 @@ impl Ceiling {
             (self.degraded, unless(Evidence::Awaited, Reason::Degraded)),
             (self.errors, Reason::Errors),
         ];
-        let value = Self { floor: 0.0, ..*self }.value();
+        let value = self.value();
         let lowest = limits.into_iter().find(|(limit, _)| *limit == value);
         lowest.map_or(Reason::Waiting, |(_, reason)| reason)
     }
@@ -306,7 +276,7 @@ pub fn ceilings(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<Ceilin
         let healthy_weight = carried(policy, others.map(|(_, other)| other));
         let instead =
             TargetStatus { count: InstanceCount { healthy_weight, ..target.count }, ..*target };
-        let not_carried = (1.0 - instead.health(policy)).max(0.0);
+        let not_carried = (1.0 - instead.health(policy, target.normal)).max(0.0);
         ceilings[at].errors = ceilings[at].errors.max(not_carried);
         if target.is_degraded {
             ceilings[at].degraded = not_carried;

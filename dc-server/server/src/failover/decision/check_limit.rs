@@ -25,26 +25,20 @@ pub(crate) fn ignoring_checks(
 ) -> Option<ServiceFailover> {
     let Percentage(max) = policy.max_failing?;
     let Candidate { name, status, size, .. } = &candidates[0];
-    let normal = size::normal(*size, policy).instances;
-    let failing = size.failed.min(status.count.failing as u64);
-    let has_begun = known.is_some_and(|known| known.ignores_checks);
-    let is_failing = failing > 0 && (has_begun || 2 * failing >= normal);
+    let failing = size::failed(*size, status.count).min(status.count.failing as u64);
+    let has_begun = known.is_some_and(|known| known.unchecked_target.is_some());
+    let is_failing = failing > 0 && (has_begun || 2 * failing >= size.instances);
 
     let can_answer = |candidate: &Candidate| {
         candidate.status.is_sufficient(policy) && !candidate.status.is_blocked
     };
     let is_last_resort = status.drained == 0 && !candidates.iter().any(can_answer);
     let applies = is_failing && is_last_resort && failing_percent() > usize::from(max);
-    applies.then(|| ServiceFailover {
-        target: name.clone(),
-        left: vec![(name.clone(), u32::try_from(normal).unwrap_or(u32::MAX))],
-        ignores_checks: true,
-        ..ServiceFailover::default()
-    })
+    applies.then(|| ServiceFailover { ceilings: Vec::new(), unchecked_target: Some(name.clone()) })
 }
 
 /// Returns the percentage of the federation's instances that health checks alone have removed. Instances do not count if
-/// they have never passed, if their datacenter accepts no requests, or if a drain moves lookups away from them.
+/// they are starting or spare, if their datacenter accepts no requests, or if a drain moves lookups away from them.
 ///
 /// Example: two services had 10 healthy instances each. One now has 4 healthy and 5 failing instances,
 /// and has lost one with its node. The result is 5 / 20 = 25 %.
@@ -55,8 +49,7 @@ pub(crate) fn failing_percent(view: &FederationView) -> usize {
         if view.health(&entry.dc).accepts_requests()
             && view.drained_percent(&entry.dc, service) == 0
         {
-            // Counting fails only for invalid filters.
-            let failed = view.failed_instances(&entry.dc, service).unwrap_or(0) as usize;
+            let failed = view.failed_instances(service, &entry.dc, entry.count) as usize;
             all += entry.count.healthy + failed;
             failing += failed.min(entry.count.failing);
         }
@@ -77,8 +70,9 @@ mod tests {
                 [1, 2].map(|number| candidate(number, target(healthy[number - 1])));
             let count = &mut candidates[0].status.count;
             count.failing = count.total - count.healthy;
-            candidates[0].size = size::first(candidates[0].status.count, u64::MAX);
-            let known = ServiceFailover { ignores_checks: true, ..Default::default() };
+            candidates[0].size = size::first(candidates[0].status.count, 10);
+            let known =
+                ServiceFailover { unchecked_target: Some("web".into()), ..Default::default() };
             [None, Some(&known)]
                 .map(|known| ignoring_checks(&policy, &candidates, known, || percent).is_some())
         };

@@ -13,7 +13,7 @@ use api::{
         TargetSelection, Text,
     },
     config_entry::{ConfigEntries, ServiceResolver, ServiceTarget},
-    failover_policy::{DatacenterPreference, FailoverPolicy},
+    failover_policy::{DatacenterPreference, FailoverPolicy, MinHealthy},
     gateway_mode::GatewayMode,
     prepared_query::QuerySpec,
     rpc::RpcError,
@@ -21,12 +21,14 @@ use api::{
 use state::{
     catalog::{Catalog, CatalogPart, kind_group},
     config_entries::ConfigEntryTable,
+    failovers::ServiceFailover,
 };
 use topology::Datacenter;
 
-use super::comparison::Comparison;
 use crate::{
     failover::facts::{
+        outages::MirrorState,
+        scope,
         subject::{FailoverSubject, ServiceSubject},
         target::FailoverTarget,
         view::FederationView,
@@ -40,9 +42,6 @@ pub struct FailoverPlan {
     pub policy: FailoverPolicy,
     /// The requested target first, then its substitutes in order of preference.
     pub targets: Vec<FailoverTarget>,
-    /// How many substitutes come before the requested target in the policy's own list, which the callers of other
-    /// datacenters follow; `None` if the list lacks the requested target.
-    pub listed_after: Option<usize>,
     /// The mesh gateways that the caller needs for targets in other datacenters.
     pub gateway: GatewayMode,
 }
@@ -53,8 +52,8 @@ pub fn plan_subject(
     view: &FederationView,
     subject: &FailoverSubject,
 ) -> Result<Option<(FailoverPlan, Option<QuerySpec>)>, RpcError> {
-    let nearest =
-        |limit| view.datacenters()[1..].iter().take(limit).map(|dc| dc.name.clone()).collect();
+    let record = subject.as_service().and_then(|lookup| view.failover(&lookup.name));
+    let nearest = |limit| nearest(view, record, limit);
     match subject {
         FailoverSubject::Service(ServiceSubject { name, connect, target, .. }) => {
             let entries = view.rules().config_entries();
@@ -73,6 +72,26 @@ pub fn plan_subject(
             Ok(Some((FailoverPlan { gateway: *gateway, ..plan }, Some(query))))
         }
     }
+}
+
+/// Returns the other datacenters by distance, up to the one that makes `limit` which can take lookups. A datacenter that cannot be
+/// reached does not count, and neither does one with a ceiling in `record`: the next one must answer until the return is over.
+fn nearest(
+    view: &FederationView,
+    record: Option<&ServiceFailover>,
+    limit: usize,
+) -> Vec<Datacenter> {
+    let ceilings = record.map_or(&[][..], |record| &record.ceilings);
+    let mut counted = 0;
+    let within_limit = view.datacenters()[1..].iter().take_while(|dc| {
+        let is_within = counted < limit;
+        let is_limited =
+            ceilings.iter().any(|stored| scope::datacenter_of(&stored.target) == dc.name.as_str());
+        let answers = dc.health.accepts_requests() && dc.mirror < MirrorState::Outdated;
+        counted += usize::from(answers && !is_limited);
+        is_within
+    });
+    within_limit.map(|dc| dc.name.clone()).collect()
 }
 
 /// Rejects a subset that is not defined, rather than answering with all instances.
@@ -102,19 +121,12 @@ impl FailoverPlan {
         listed: impl IntoIterator<Item = FailoverTarget>,
     ) -> Self {
         let mut targets = vec![requested];
-        let mut listed_after = None;
         for target in listed {
-            match targets.iter().position(|known| *known == target) {
-                None => targets.push(target),
-                Some(0) => listed_after = listed_after.or(Some(targets.len() - 1)),
-                Some(_) => {}
+            if !targets.contains(&target) {
+                targets.push(target);
             }
         }
-        Self { policy, targets, listed_after, gateway: GatewayMode::None }
-    }
-
-    pub(crate) fn comparison(&self) -> Comparison<'_> {
-        Comparison { policy: &self.policy, listed_after: self.listed_after }
+        Self { policy, targets, gateway: GatewayMode::None }
     }
 
     /// Returns the parts of the catalogs that a decision reads for the first `targets` targets of the plan:
@@ -142,7 +154,7 @@ impl FailoverPlan {
 }
 
 /// Plans a lookup of a service for callers in `home`. `start` is what the lookup asks for, before redirects.
-/// `nearest` returns up to the given number of other datacenters, the nearest first.
+/// `nearest` returns the other datacenters for a limit on their number, the nearest first.
 pub fn plan(
     entries: &ConfigEntryTable,
     default: Option<&FailoverPolicy>,
@@ -186,10 +198,7 @@ pub fn plan(
         // default policy must not override.
         (None, _) | (_, Some(_)) => Vec::new(),
         (Some(DatacenterPreference::These(dcs)), None) => dcs.clone(),
-        // It is not known which datacenter is nearest to the others, so it may be this one.
-        (Some(DatacenterPreference::Nearest(limit)), None) => {
-            [home.clone()].into_iter().chain(nearest(*limit)).collect()
-        }
+        (Some(DatacenterPreference::Nearest(limit)), None) => nearest(*limit),
     };
 
     let in_datacenter =
@@ -210,8 +219,9 @@ pub fn plan_query(
     let others = others.filter(|dc| dc != home);
     let others =
         others.map(|dc| FailoverTarget { dc: Some(dc), ..local.clone() }).collect::<Vec<_>>();
-    // As in Consul, the local datacenter answers again as soon as it has any instance.
-    let policy = FailoverPolicy { hold_down: Duration::ZERO, ..FailoverPolicy::default() };
+    // As in Consul, the first datacenter with any instance answers alone.
+    let min_healthy = MinHealthy::Instances(1);
+    let policy = FailoverPolicy { min_healthy, hold_down: Duration::ZERO, ..Default::default() };
     FailoverPlan::new(policy, local, others)
 }
 

@@ -1,61 +1,76 @@
-//! Divides the lookups among the targets of a policy. Pure functions. A target is the instances of
-//! a service in one datacenter. It is intact if no failure, drain or stored ceiling limits it.
+//! Divides the lookups among the targets of a policy. Pure functions.
 //!
-//! A policy offers lookups to targets. Each target accepts the part that its ceiling permits
-//! ([`super::ceiling`]), and the rest is offered to others. Lookups that no target accepts still need an
-//! answer, so the targets of the best rank ([`super::rank`]) get them too.
+//! The callers beside each target ask as much as its normal size. The *load* of a target is what it gets, divided by its healthy
+//! capacity, so 1 is normal. Its *room* is what it can still take up to a load of [`LOAD_MAX`].
 //!
-//! Example with `weights` of 90 and 10 for dc1 and dc2, and a drain of dc1 at 50 %: dc1 accepts 0.9 * 0.5 =
-//! 45 %, and dc2 its own 10 % and the other 45 %. If dc2 is lost, nobody accepts 55 %, and dc1 answers
-//! them too.
+//! 1. The first target that has a size keeps its ceiling. With `weights`, each target keeps that part of its weight.
+//! 2. The other targets take their ceiling of the rest, up to their room. One that lacks instances takes nothing yet.
+//! 3. All targets fill their room in order, whatever their ceiling, unless they have a [`Hold`].
+//! 4. They divide what remains by their healthy capacity.
+//!
+//! Example: dc1 has 2 of 10 instances, dc2 has 3 of 3, and dc3 has 2 of 2. dc1 keeps 2 / 8 = 25 %. The rooms of dc2 and dc3 are
+//! 2 * 3 - 3 = 3 and 2, which is 30 and 20 %. dc1 has room for another 15 %, and the last 10 % are divided by 2 : 3 : 2.
 //!
 //! Invariant: the shares add up to 1 if any target has a reachable healthy instance, and are otherwise 0.
 
-use std::iter::{once, zip};
+use std::iter::zip;
 
-use api::failover_policy::{FailoverMode, FailoverPolicy};
-
-use super::{
-    ceiling::{TargetStatus, ceilings},
-    rank::Rank,
+use api::{
+    failover_policy::{FailoverMode, FailoverPolicy, MinHealthy},
+    rpc::operation::OVERLOAD_PERCENT,
 };
+
+use super::ceiling::{Ceiling, Evidence, TargetStatus, ceilings};
 
 /// Smaller differences between shares are rounding errors.
 pub(crate) const EPSILON: f64 = 1e-9;
 
-/// Returns each target's part of the lookups, from 0 to 1; all are 0 if no target has a reachable
-/// healthy instance. `targets[0]` is the requested target.
+/// A load above this is an overload. Capacity planned for the loss of one of two datacenters carries twice its normal load.
+pub(crate) const LOAD_MAX: f64 = OVERLOAD_PERCENT as f64 / 100.0;
+
+/// Why a target gets no more than its ceiling, even if others are overloaded. If all targets have a hold, the lightest gives way.
+/// The fields are compared in their order, so the first one weighs most. The default is no hold.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Hold {
+    cannot_answer: bool,
+    is_blocked: bool,
+    /// Below a number in `min_healthy`.
+    is_below_number: bool,
+    awaits_operator: bool,
+    is_drained: bool,
+    /// Errors, a bad line, or instances whose confirmation is awaited.
+    is_doubtful: bool,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Division {
+    /// Each target's part of the lookups, from 0 to 1.
+    pub(crate) shares: Vec<f64>,
+    /// The lightest hold of any target.
+    pub(crate) hold: Hold,
+    /// The part of the lookups for which no target had room.
+    pub(crate) excess: f64,
+    /// Whether a target gets more than its ceiling, because the others have no room.
+    pub(crate) relieves_others: bool,
+    demand: Demand,
+}
+
+/// What the callers of all datacenters ask, as sums of weights.
+#[derive(Debug, Clone)]
+struct Demand {
+    /// What the callers of this decision ask.
+    asked: f64,
+    /// The part of that which is meant for each target.
+    offers: Vec<f64>,
+    /// What each target keeps of the lookups of other callers, which are beside it.
+    others: Vec<f64>,
+    /// The part of all moving lookups that belongs to these callers. They get that part of each room.
+    part: f64,
+}
+
+/// Returns each target's part of the lookups. `targets[0]` is the requested target.
 pub(crate) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f64> {
-    let ceilings = ceilings(policy, targets);
-    let all = 0..targets.len();
-    let rank = |at: usize| Rank::of(policy, &targets[at], &ceilings[at]);
-    let Some(best) = all.clone().filter_map(rank).min() else { return vec![0.0; targets.len()] };
-
-    // Targets below a number accept nothing by themselves, so that they answer together.
-    let is_best = |at: usize| rank(at) == Some(best);
-    let accepts = Vec::from_iter(all.clone().map(|at| {
-        if is_best(at) && !best.is_below_number {
-            ceilings[at].without_zeros().value()
-        } else {
-            ceilings[at].value()
-        }
-    }));
-
-    let mut division = Division { shares: vec![0.0; targets.len()], rest: 1.0 };
-    division.add(&match policy.mode {
-        FailoverMode::InOrder | FailoverMode::Weights(_) => in_order(targets, &accepts),
-        FailoverMode::Spill => spill(&accepts),
-        FailoverMode::ByCapacity => by_capacity(targets, &accepts),
-    });
-
-    // The rest only goes to a target in a drain if there is no other.
-    let healthy = |at: usize| f64::from(is_best(at)) * targets[at].count.healthy_weight as f64;
-    division.spread(all.clone().map(|at| healthy(at) * f64::from(ceilings[at].drain == 1.0)));
-    division.spread(all.map(healthy));
-
-    let sum: f64 = division.shares.iter().sum();
-    assert!((sum - 1.0).abs() < 1e-6, "the shares of {targets:?} add up to {sum}");
-    division.shares
+    Division::new(policy, targets, &ceilings(policy, targets), LOAD_MAX).shares
 }
 
 /// Returns the share that the target at index `at` would get if it were intact, while the others stay as they
@@ -82,89 +97,162 @@ pub(crate) fn percent(share: f64) -> u8 {
     }
 }
 
-/// Returns the part of the lookups that each target takes. Each target is offered its part of the `weights`;
-/// without weights, the first is offered everything. `accepts` is the fraction that each one takes, and what
-/// it declines goes to the others in order of preference.
-fn in_order(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
-    let weight = |at: usize| f64::from(targets[at].weight);
-    let weights: f64 = (0..targets.len()).map(weight).sum();
-    let mut shares = vec![0.0; targets.len()];
-    for first in 0..targets.len() {
-        let mut offer = if weights > 0.0 { weight(first) / weights } else { f64::from(first == 0) };
-        for at in once(first).chain((0..targets.len()).filter(|at| *at != first)) {
-            if offer == 0.0 {
-                break;
-            }
-            shares[at] += offer * accepts[at];
-            offer *= 1.0 - accepts[at];
-        }
-    }
-    shares
-}
-
-/// Returns the part of the lookups that each target takes when each in turn fills what is still missing. Ceilings of
-/// 0.6 and 1 give 0.6 and 0.4.
-fn spill(ceilings: &[f64]) -> Vec<f64> {
-    let mut missing = 1.0;
-    let fill = |ceiling: &f64| {
-        let taken = ceiling.min(missing);
-        missing -= taken;
-        taken
-    };
-    ceilings.iter().map(fill).collect()
-}
-
-/// Returns the part of the lookups that each target takes with `by_capacity`. The first target takes the
-/// fraction `accepts[0]`. The others divide the remainder by their usable capacity, but none gets a larger
-/// part of the remainder than it accepts.
-///
-/// Example: the first target accepts 0.75, and two intact others have capacities of 30 and 20. They divide
-/// the remaining 0.25 into 0.15 and 0.1.
-fn by_capacity(targets: &[TargetStatus], accepts: &[f64]) -> Vec<f64> {
-    let usable = |at: usize| targets[at].capacity() as f64 * accepts[at];
-    let mut others = Vec::from_iter((1..targets.len()).filter(|at| usable(*at) > 0.0));
-    // The largest targets reach their ceilings first. Handling them first leaves their excess to the smaller
-    // ones.
-    others.sort_by_key(|at| std::cmp::Reverse(targets[*at].capacity()));
-    let mut capacity: f64 = others.iter().copied().map(usable).sum();
-
-    let mut shares = vec![0.0; targets.len()];
-    shares[0] = accepts[0];
-    let mut rest = 1.0;
-    for at in others {
-        let part = accepts[at].min(rest * (usable(at) / capacity).min(1.0));
-        shares[at] = part * (1.0 - accepts[0]);
-        rest -= part;
-        capacity = (capacity - usable(at)).max(EPSILON);
-    }
-    shares
-}
-
-/// The shares while they are being assigned. Invariant: `shares` and `rest` add up to 1.
-struct Division {
-    shares: Vec<f64>,
-    /// The lookups that no target has accepted yet.
-    rest: f64,
-}
-
 impl Division {
-    /// Gives each target its fraction, in `parts`, of the lookups that are still unassigned.
-    fn add(&mut self, parts: &[f64]) {
-        let offer = self.rest;
-        for (share, part) in
-            zip(&mut self.shares, parts).filter(|(_, part)| offer * **part > EPSILON)
-        {
-            *share += offer * part;
-            self.rest -= offer * part;
+    /// Takes the steps of the module documentation, with rooms up to the load `load_max`.
+    pub(crate) fn new(
+        policy: &FailoverPolicy,
+        targets: &[TargetStatus],
+        ceilings: &[Ceiling],
+        load_max: f64,
+    ) -> Self {
+        let hold_of = |(target, ceiling)| Hold::of(policy, target, ceiling);
+        let holds = Vec::from_iter(zip(targets, ceilings).map(hold_of));
+        let hold = holds.iter().copied().min().expect("a plan has the requested target");
+        let demand = Demand::estimate(targets, ceilings);
+        let kept = zip(&demand.offers, ceilings).map(|(offer, ceiling)| offer * ceiling.value());
+        let mut division =
+            Self { shares: kept.collect(), hold, excess: 0.0, relieves_others: false, demand };
+        if hold.cannot_answer {
+            return division;
+        }
+
+        // Without overflow, the first target that accepts all lookups ends the list, and only its room matters.
+        let has_one_substitute = !policy.overflows() && policy.mode != FailoverMode::ByCapacity;
+        let last = ceilings.iter().position(|ceiling| ceiling.value() == 1.0);
+        let len = last.filter(|_| has_one_substitute).map_or(targets.len(), |at| at + 1);
+        let room = |division: &Self, at: usize| division.room(&targets[at], at, load_max);
+
+        let substitutes = (0..len).filter_map(|at| {
+            let has_declined = division.shares[at] < division.demand.offers[at];
+            let lacks_instances =
+                ceilings[at].instances < 1.0 && policy.mode != FailoverMode::Spill;
+            let is_exact = has_one_substitute && ceilings[at].value() < 1.0;
+            let room = if is_exact { 1.0 } else { room(&division, at) };
+            (!has_declined && !lacks_instances).then_some((at, ceilings[at].value(), room))
+        });
+        division.offer_rest(&policy.mode, &Vec::from_iter(substitutes));
+
+        let takers = Vec::from_iter((0..len).filter(|at| holds[*at] == hold));
+        if hold == Hold::default() {
+            let before = division.shares.clone();
+            takers.iter().for_each(|at| division.give(*at, room(&division, *at)));
+            division.excess = division.rest();
+            division.spread(targets, &takers);
+            let exceeds =
+                |at: &usize| ceilings[*at].value() < 1.0 && division.shares[*at] > before[*at];
+            division.relieves_others = takers.len() > 1 && takers.iter().any(exceeds);
+        } else {
+            // These targets answer as if they had no hold. Below a number, none takes anything by itself, so all answer together.
+            takers
+                .iter()
+                .for_each(|at| division.give(*at, division.rest() * ceilings[*at].instances));
+            division.spread(targets, &takers);
+        }
+
+        assert!(division.rest().abs() < 1e-6, "{targets:?} get the shares {:?}", division.shares);
+        division
+    }
+
+    /// Returns the load of each target, if other callers divide their moving lookups like these. It is 0 without a healthy instance.
+    pub(crate) fn loads(&self, targets: &[TargetStatus]) -> Vec<f64> {
+        let load = |(at, target): (usize, &TargetStatus)| {
+            f64::from(target.is_usable()) * self.taken(at)
+                / target.count.healthy_weight.max(1) as f64
+        };
+        targets.iter().enumerate().map(load).collect()
+    }
+
+    /// Returns the demand that a target has taken so far.
+    fn taken(&self, at: usize) -> f64 {
+        self.demand.others[at] + self.shares[at] * self.demand.per_share(at)
+    }
+
+    /// Returns the further share that a target can take.
+    fn room(&self, target: &TargetStatus, at: usize, load_max: f64) -> f64 {
+        let free = load_max * target.count.healthy_weight as f64 - self.taken(at);
+        free.max(0.0) / self.demand.per_share(at)
+    }
+
+    /// Returns the lookups that no target has taken yet.
+    fn rest(&self) -> f64 {
+        1.0 - self.shares.iter().sum::<f64>()
+    }
+
+    fn give(&mut self, at: usize, share: f64) {
+        let share = share.min(self.rest());
+        if share > EPSILON {
+            self.shares[at] += share;
         }
     }
 
-    /// Divides all unassigned lookups in proportion to the capacities. Does nothing if all capacities are 0.
-    fn spread(&mut self, capacities: impl Iterator<Item = f64> + Clone) {
-        let sum: f64 = capacities.clone().sum();
-        if sum > 0.0 {
-            self.add(&Vec::from_iter(capacities.map(|capacity| capacity / sum)));
+    /// Offers the rest to the substitutes, each of which is given by its index, its ceiling and its room.
+    fn offer_rest(&mut self, mode: &FailoverMode, substitutes: &[(usize, f64, f64)]) {
+        let rooms: f64 = substitutes.iter().map(|(_, ceiling, room)| ceiling * room).sum();
+        let filling = (self.rest() / rooms.max(EPSILON)).min(1.0);
+        for (at, ceiling, room) in substitutes {
+            let offer = match mode {
+                FailoverMode::InOrder | FailoverMode::Weights(_) => self.rest(),
+                FailoverMode::Spill => 1.0,
+                FailoverMode::ByCapacity => room * filling,
+            };
+            self.give(*at, room.min(ceiling * offer));
         }
+    }
+
+    /// Divides the rest among the `takers` by their healthy capacity.
+    fn spread(&mut self, targets: &[TargetStatus], takers: &[usize]) {
+        let capacity = |at: &usize| targets[*at].count.healthy_weight as f64;
+        let per_weight = self.rest() / takers.iter().map(capacity).sum::<f64>();
+        takers.iter().for_each(|at| self.give(*at, per_weight * capacity(at)));
+    }
+}
+
+impl Hold {
+    fn of(policy: &FailoverPolicy, target: &TargetStatus, ceiling: &Ceiling) -> Self {
+        let has_number = matches!(policy.min_healthy, MinHealthy::Instances(_))
+            && policy.mode != FailoverMode::Spill;
+        let is_awaited = target.evidence == Evidence::Awaited && ceiling.stored < 1.0;
+        Self {
+            cannot_answer: !target.is_usable(),
+            is_blocked: target.is_blocked,
+            is_below_number: has_number && !target.is_sufficient(policy),
+            awaits_operator: target.needs_permission(policy),
+            is_drained: ceiling.drain < 1.0,
+            is_doubtful: ceiling.errors.min(ceiling.degraded) < 1.0 || is_awaited,
+        }
+    }
+}
+
+impl Demand {
+    fn estimate(targets: &[TargetStatus], ceilings: &[Ceiling]) -> Self {
+        let mut others = vec![0.0; targets.len()];
+        let size = |target: &TargetStatus| f64::from(target.reachable) * target.normal as f64;
+
+        // The callers of all datacenters follow the same weights.
+        let weights: f64 = targets.iter().map(|target| f64::from(target.weight)).sum();
+        if weights > 0.0 {
+            let offers = targets.iter().map(|target| f64::from(target.weight) / weights).collect();
+            let asked = targets.iter().map(size).sum::<f64>().max(1.0);
+            return Self { asked, offers, others, part: 1.0 };
+        }
+
+        // Callers without instances of their own are part of the demand for which their first target is sized.
+        let first = targets.iter().position(|target| target.capacity() > 0).unwrap_or(0);
+        let asked = targets[first].normal.max(1) as f64;
+        let own_moving = (asked * (1.0 - ceilings[first].value())).max(EPSILON);
+        let mut moving = own_moving;
+        for (at, target) in targets.iter().enumerate().filter(|(at, _)| *at != first) {
+            // The other limits only describe what has happened between these callers and the target.
+            others[at] = size(target) * ceilings[at].instances.min(ceilings[at].drain);
+            moving += size(target) - others[at];
+        }
+        let offers = (0..targets.len()).map(|at| f64::from(at == first)).collect();
+        Self { asked, offers, others, part: own_moving / moving }
+    }
+
+    /// Returns the demand that a target gets with a share of 1. Callers come first at the target that is meant for them.
+    fn per_share(&self, at: usize) -> f64 {
+        if self.offers[at] > 0.0 { self.asked } else { self.asked / self.part }
     }
 }
 

@@ -4,11 +4,18 @@ use std::sync::Arc;
 
 use api::{
     catalog::TargetSelection,
-    failover_policy::{FailoverMode, FailoverPolicy, MinHealthy},
+    failover_policy::{DatacenterPreference, FailoverMode, FailoverPolicy, MinHealthy, ReturnMode},
     gateway_mode::GatewayMode,
+    rpc::rebuild::EarlierCluster,
 };
 use proptest::prelude::*;
 use serde_json::json;
+use state::{
+    WriteOp,
+    failovers::{ServiceFailover, StoredCeiling},
+    rebuild::{GlobalRecords, RebuildStep},
+    sizes::{InstanceFilter, LookupScope, ServiceSizes},
+};
 use topology::Datacenter;
 use wan_federation::{DatacenterHealth, health::Degradation};
 
@@ -41,6 +48,11 @@ fn federation(service: &str, instances: &[usize]) -> TestFederation {
     let mut federation = TestFederation::new(instances.len());
     (1..).zip(instances).for_each(|(dc, count)| federation.register(dc, service, "a", *count, 0));
     federation
+}
+
+fn waiting_for(target: &str) -> ServiceFailover {
+    let ceilings = vec![StoredCeiling { target: target.into(), ..Default::default() }];
+    ServiceFailover { ceilings, ..Default::default() }
 }
 
 #[test]
@@ -121,6 +133,97 @@ fn a_fallback_server_decides_for_the_datacenter_of_the_caller() {
     let view = federation.views()[1].assume_lost(&[dc(1)]).for_callers_in(&dc(1)).unwrap();
     assert_eq!(answer(&view, &web()).0, "2 in dc1");
     assert_eq!(answer(&view, &FailoverSubject::service(&"api".into())).0, "1 in dc2");
+}
+
+#[test]
+fn a_fallback_server_follows_the_manual_return_of_the_callers_datacenter() {
+    let mut federation = federation("web", &[2, 3]);
+    federation.policy.as_mut().unwrap().returns = ReturnMode::Manual;
+    federation.store_failover(1, "web", waiting_for("web in dc1"));
+    let view = federation.views()[1].assume_lost(&[dc(1)]).for_callers_in(&dc(1)).unwrap();
+    assert_eq!(answer(&view, &web()), ("3 in dc2".into(), Reason::Waiting));
+}
+
+#[test]
+fn a_new_tag_waits_with_its_service() {
+    let subsets = json!({ "live": { "Filter": "Service.Port == 0" } });
+    for (default_subset, name) in [("", "web in dc1"), ("live", "web (Service.Port == 0) in dc1")] {
+        let mut federation = federation("web", &[2, 3]);
+        federation.register(1, "web", "other", 0, 5);
+        federation.entry(&json!({
+            "Kind": "service-resolver", "Name": "web", "Subsets": subsets, "DefaultSubset": default_subset,
+            "Failover": { "*": { "Datacenters": ["dc2"], "Return": "manual" } },
+        }));
+        federation.store_failover(1, "web", waiting_for(name));
+        assert_eq!(answer(&federation.views()[0], &tagged("web", "a")).0, "3 in dc2");
+    }
+}
+
+#[test]
+fn a_new_selection_waits_with_the_tag_that_has_all_its_instances() {
+    let mut federation = federation("web", &[2, 3]);
+    federation.register(1, "web", "other", 1, 0);
+    let filter = |expression: &str, tags: &[&str]| {
+        let tags = tags.iter().map(|tag| (*tag).into()).collect();
+        Some(Box::new(InstanceFilter { tags, expression: expression.into(), ..Default::default() }))
+    };
+    let scopes = vec![LookupScope { subset: None, filter: filter("", &["a"]) }];
+    let sizes = ServiceSizes { scopes, targets: Vec::new() };
+    federation.write(1, &WriteOp::SetSizes { services: vec![("web".into(), sizes)] });
+    federation.store_failover(1, "web", waiting_for("web in dc1\0tag a"));
+
+    let found = ["a in Service.Tags", "Service.Port == 0"].map(|expression| {
+        let filter = filter(expression, &[]);
+        let lookup = ServiceSubject { name: "web".into(), filter, ..Default::default() };
+        answer(&federation.views()[0], &FailoverSubject::Service(lookup)).0
+    });
+    assert_eq!(found, ["3 in dc2", "3 in dc1"]);
+}
+
+#[test]
+fn a_wait_does_not_give_way_while_a_mirror_is_missing() {
+    let mut federation = federation("web", &[2, 3]);
+    federation.store_failover(1, "web", waiting_for("web in dc1"));
+    let [local, remote] = federation.views()[0].datacenters().to_vec().try_into().unwrap();
+    let remote = DatacenterView { state: None, ..remote };
+    let view = FederationView::new(dc(1), local.state.unwrap(), Some(Arc::default()), [remote]);
+    assert_eq!(answer(&view, &web()).1, Reason::NoMirror);
+}
+
+#[test]
+fn a_rebuilt_datacenter_holds_its_instances_back_until_it_knows_the_earlier_waits() {
+    let mut federation = federation("web", &[2, 3]);
+    let begin = RebuildStep::Begin(EarlierCluster { is_federated: true });
+    let found = [begin, RebuildStep::GlobalRecords(GlobalRecords::Copied)].map(|step| {
+        federation.write(1, &WriteOp::AdvanceRebuild { step });
+        answer(&federation.views()[0], &web()).0
+    });
+    assert_eq!(found, ["3 in dc2", "2 in dc1"]);
+}
+
+#[test]
+fn a_datacenter_that_cannot_answer_is_not_among_the_nearest() {
+    let mut federation = federation("web", &[0, 1, 1]);
+    federation.policy.as_mut().unwrap().to = DatacenterPreference::Nearest(1);
+    let query = federation.query("web");
+    let view = federation.views()[0].assume_lost(&[dc(2)]);
+    assert_eq!([web(), query].map(|subject| answer(&view, &subject).0), ["1 in dc3", "1 in dc3"]);
+
+    federation.store_failover(1, "web", waiting_for("web in dc2"));
+    assert_eq!(answer(&federation.views()[0], &web()).0, "1 in dc3", "the hold-down time applies");
+}
+
+#[test]
+fn only_instances_that_have_started_make_a_service_overflow_and_never_a_query() {
+    let mut federation = federation("web", &[1, 10]);
+    let query = federation.query("web");
+    federation.register(1, "web", "a", 1, 9);
+    assert_eq!(answer(&federation.views()[0], &web()).0, "1 in dc1");
+
+    federation.register(1, "web", "a", 10, 0);
+    federation.register(1, "web", "a", 1, 9);
+    assert_eq!(answer(&federation.views()[0], &web()).0, "1 in dc1, 10 in dc2");
+    assert_eq!(answer(&federation.views()[0], &query).0, "1 in dc1");
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! deployments and scaling are no failure, and an operator who resumes a drain accepts the present
 //! number. A leader that takes over the steps of a drain starts with the present number, too.
 //!
-//! A shortage is a *collapse* if the callers' own comparison finds that the drain overloads the receivers, and more than
+//! A shortage is a *collapse* if the callers' own estimate finds that the drain overloads the receivers, and more than
 //! half of their normal size is missing.
 
 use std::collections::{BTreeSet, HashMap};

@@ -1,9 +1,7 @@
 //! The number of instances of each service in each datacenter. Every server updates it when a catalog changes, because
 //! visiting the instances would be most of the cost of a decision.
 //!
-//! Each entry also tells how many instances this server has seen fail. That is where the stored size of a service
-//! ([`super::size`]) begins when the service gets its first policy. A short history lets the status tell a restart from a
-//! failure. Points in time count from the start of the server.
+//! A short history lets the status tell a restart from a failure. Points in time count from the start of the server.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +19,7 @@ use state::{
 use tokio::task::coop::consume_budget;
 use topology::Datacenter;
 
-use super::{size, target::FailoverTarget, view::FederationView};
+use super::{target::FailoverTarget, view::FederationView};
 use crate::query::{self, StateVersion};
 
 /// How long an instance may be away for a restart. This is below a minute, so that the status shows every failure within one.
@@ -39,23 +37,14 @@ pub struct InstanceCounts {
 pub struct CountEntry {
     pub dc: Datacenter,
     pub count: InstanceCount,
-    /// The unhealthy instances that this server has seen pass.
-    pub failed: u64,
     /// When this server first saw the newest instance.
     pub registered_at: Duration,
-    /// Recent numbers of healthy instances above the present one.
-    peaks: Vec<Level>,
+    /// Until when the failed instances may only be restarting; `None` if there are none.
+    restart_end: Option<Duration>,
+    /// Recent numbers of healthy instances above the present one, each with the time when it ended.
+    peaks: Vec<(usize, Duration)>,
     /// The version of the service's instances and checks when they were counted.
     counted: StateVersion,
-}
-
-/// How many instances were healthy until `end`.
-#[derive(Debug, Clone, Copy)]
-pub struct Level {
-    pub healthy: usize,
-    /// The same without the instances that have been deregistered while passing since then.
-    pub remaining: usize,
-    end: Duration,
 }
 
 /// Keeps [`InstanceCounts`] up to date.
@@ -124,33 +113,34 @@ impl CountWriter {
             .filter(|count| count.total > 0)?;
 
         let known = self.counts.get(dc, service);
-        let before = known.filter(|_| count.healthy < count.total);
-        let before = before.map(|entry| size::first(entry.count, entry.failed));
-        let size = before.and_then(|before| view.follow(before, dc, &lookup, count).ok());
-        let failed = size.map_or(0, |size| size.failed);
-
         let unchanged = known.filter(|entry| entry.count.newest >= count.newest);
         let registered_at = unchanged.map_or(now, |entry| entry.registered_at);
-        let peaks = known.map_or_else(Vec::new, |entry| entry.peaks_above(count, now));
-        let counted = health_version(state, service);
-        Some(CountEntry { dc: dc.clone(), count, failed, registered_at, peaks, counted })
+        // Failures that are there from the start may be of any age.
+        let restart_end =
+            known.map_or(now, |entry| entry.restart_end.unwrap_or(now + RESTART_TIME));
+        let levels = known.into_iter().flat_map(|entry| entry.recent_levels(now));
+        Some(CountEntry {
+            dc: dc.clone(),
+            count,
+            registered_at,
+            restart_end: (count.failed() > 0).then_some(restart_end),
+            peaks: levels.filter(|(healthy, _)| *healthy > count.healthy).collect(),
+            counted: health_version(state, service),
+        })
     }
 }
 
 impl CountEntry {
-    /// Returns the peaks within the [`RESTART_TIME`] before `now`, and the present number.
-    pub fn recent_levels(&self, now: Duration) -> impl Iterator<Item = Level> {
-        let healthy = self.count.healthy;
-        let recent = self.peaks.iter().filter(move |peak| now < peak.end + RESTART_TIME);
-        recent.copied().chain([Level { healthy, remaining: healthy, end: now }])
+    /// Returns whether `expected` instances were healthy within the [`RESTART_TIME`] before `now`, and failures began no earlier.
+    pub fn may_be_restarting(&self, expected: usize, now: Duration) -> bool {
+        self.restart_end.is_none_or(|end| now < end)
+            && self.recent_levels(now).any(|(healthy, _)| healthy >= expected)
     }
 
-    /// Returns the peaks of the next entry, which has `count`.
-    fn peaks_above(&self, count: InstanceCount, now: Duration) -> Vec<Level> {
-        let removed = self.count.total.saturating_sub(count.total);
-        let left = removed.min(self.count.healthy.saturating_sub(count.healthy));
-        let peaks = self.recent_levels(now).filter(|level| level.healthy > count.healthy);
-        peaks.map(|peak| Level { remaining: peak.remaining.saturating_sub(left), ..peak }).collect()
+    /// Returns the peaks within the [`RESTART_TIME`] before `now`, and the present number.
+    fn recent_levels(&self, now: Duration) -> impl Iterator<Item = (usize, Duration)> {
+        let recent = self.peaks.iter().filter(move |(_, end)| now < *end + RESTART_TIME);
+        recent.copied().chain([(self.count.healthy, now)])
     }
 }
 
@@ -213,18 +203,6 @@ mod tests {
         let view = federation.views().remove(0);
         let current = |name: &str| writer.counts.current(&dc(1), view.rules(), &name.into());
         assert_eq!(["web", "db"].map(|name| current(name).map(|it| it.healthy)), [Some(2), None]);
-    }
-
-    #[tokio::test]
-    async fn only_instances_that_were_seen_passing_have_failed() {
-        let mut federation = TestFederation::new(1);
-        federation.register(1, "web", "a", 3, 2);
-        let mut writer = CountWriter::default();
-        writer.update(&federation.views()[0], Duration::ZERO).await;
-
-        federation.register(1, "web", "a", 2, 6);
-        writer.update(&federation.views()[0], Duration::ZERO).await;
-        assert_eq!(writer.counts.get(&dc(1), &"web".into()).unwrap().failed, 1);
     }
 
     #[tokio::test]

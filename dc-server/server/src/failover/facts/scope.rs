@@ -17,8 +17,10 @@ use api::{
 };
 use state::{
     ReplicatedState,
+    catalog::FoldedKey,
     sizes::{InstanceFilter, LookupScope},
 };
+use topology::Datacenter;
 
 use super::subject::{FailoverSubject, ServiceSubject};
 
@@ -71,6 +73,27 @@ pub(crate) fn scope_of(name: &str) -> &str {
 pub(crate) fn datacenter_of(name: &str) -> &str {
     let target = name.split_once(SEPARATOR).map_or(name, |(target, _)| target);
     target.rsplit_once(' ').map_or("", |(_, dc)| dc)
+}
+
+/// Returns whether a name is that of the target in `dc` for the lookups of a whole service, which may be its default subset.
+pub(crate) fn is_whole_target(name: &str, service: &Text, dc: &Datacenter) -> bool {
+    let rest = name.strip_prefix(&*fold(service));
+    rest.is_some_and(|rest| rest.starts_with([' ', ',']))
+        && scope_of(name).is_empty()
+        && datacenter_of(name) == dc.as_str()
+}
+
+/// Returns the services and the names of the targets in `home` whose return needs the permission of an operator if
+/// it is manual.
+pub(crate) fn local_waits<'a>(
+    state: &'a ReplicatedState,
+    home: &'a Datacenter,
+) -> impl Iterator<Item = (&'a FoldedKey, &'a Text)> {
+    state.failovers().all().flat_map(move |(service, record)| {
+        let waiting = record.ceilings.iter().filter(|stored| stored.awaits_permission());
+        let local = waiting.filter(move |stored| datacenter_of(&stored.target) == home.as_str());
+        local.map(move |stored| (service, &stored.target))
+    })
 }
 
 /// Returns whether the filter of a scope has regular expressions. They take too long for the threads that serve requests.

@@ -32,11 +32,6 @@ impl FailoverTarget {
         Self { dc: None, service, selection: Selection::default(), only_passing: false }
     }
 
-    /// Returns the target with all instances of this service in the same datacenter.
-    pub fn whole_service(&self) -> Self {
-        Self { dc: self.dc.clone(), ..Self::local(self.service.clone()) }
-    }
-
     pub fn datacenter<'a>(&'a self, view: &'a FederationView) -> &'a Datacenter {
         self.dc.as_ref().unwrap_or(view.home())
     }
@@ -118,10 +113,7 @@ impl FailoverTarget {
     pub fn count_lookup(&self, filter: Option<&InstanceFilter>) -> CatalogLookup {
         let subject = LookupSubject::Health { service: self.service.clone(), passing: false };
         let mut selection = self.selection.clone();
-        if let Some(InstanceFilter { tags, node_meta, expression }) = filter.cloned() {
-            let filter = both_filters(&expression, &selection.filter);
-            selection = Selection { tags, node_meta, filter, ..selection };
-        }
+        filter.into_iter().for_each(|filter| narrow(&mut selection, filter));
         CatalogLookup { subject, selection, format: AnswerFormat::Json }
     }
 
@@ -138,6 +130,13 @@ impl FailoverTarget {
             _ => near.clone(),
         }
     }
+}
+
+/// Adds the conditions of a filter to a selection.
+pub(crate) fn narrow(selection: &mut Selection, filter: &InstanceFilter) {
+    selection.tags.extend(filter.tags.iter().cloned());
+    selection.node_meta.extend(filter.node_meta.clone());
+    selection.filter = both_filters(&filter.expression, &selection.filter);
 }
 
 fn both_filters(one: &Text, other: &Text) -> Text {

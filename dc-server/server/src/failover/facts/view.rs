@@ -21,8 +21,8 @@ use api::{
 };
 use state::{
     caller_limits::{CallerLimit, CallerLimitTable},
-    catalog::FoldedKey,
     failovers::{FailoverTable, ServiceFailover},
+    rebuild::GlobalRecords,
     sizes::{ServiceSizes, TargetSize},
     view::CurrentState,
 };
@@ -32,7 +32,7 @@ use wan_federation::DatacenterHealth;
 use super::{
     counts::InstanceCounts,
     outages::{MirrorState, Outages},
-    size,
+    scope, size,
     subject::is_internal_service,
     target::FailoverTarget,
 };
@@ -47,8 +47,7 @@ pub struct FederationView {
     rules: Arc<CurrentState>,
     /// The policy for services without failover settings of their own; `None` if they do not fail over.
     default: Option<Arc<FailoverPolicy>>,
-    /// The failovers that the leader of the callers' datacenter has stored. Empty for the callers of a remote
-    /// datacenter.
+    /// The failovers that the leader of the callers' datacenter has stored.
     failovers: FailoverTable,
     observations: Arc<Observations>,
     /// Datacenters that count as completely drained, whatever their records say.
@@ -68,6 +67,8 @@ pub struct Observations {
     /// cached lookups and forecasts see a change at the same time.
     pub limits: CallerLimitTable,
     pub outages: Outages,
+    /// [`FederationView::awaits_earlier_waits`] at the last observation, to notice its end.
+    pub awaited_earlier_waits: bool,
 }
 
 impl Observations {
@@ -146,7 +147,7 @@ impl FederationView {
 
     /// Returns the view for callers in a remote datacenter that use this server as a fallback server; `None`
     /// if there is no mirror of that datacenter. It counts as healthy, even if it is marked as lost. The view
-    /// has no stored failovers or limits, because this server does not know what the remote datacenter has stored.
+    /// has the mirrored failovers, but not the limits for failed paths and errors, which mirrors lack.
     pub fn for_callers_in(mut self, dc: &Datacenter) -> Option<Self> {
         let at =
             self.datacenters.iter().position(|known| known.name == *dc && known.state.is_some())?;
@@ -162,7 +163,7 @@ impl FederationView {
             ..Observations::clone(&self.observations)
         };
         Some(Self {
-            failovers: FailoverTable::default(),
+            failovers: self.state(dc)?.failovers().clone(),
             observations: Arc::new(observations),
             ..self
         })
@@ -218,6 +219,13 @@ impl FederationView {
         self.observations.outages.pause_end(dc, self.health(dc), now)
     }
 
+    /// Returns whether the callers' datacenter was rebuilt, and has yet to learn which of its targets were waiting.
+    pub fn awaits_earlier_waits(&self) -> bool {
+        self.state(self.home()).and_then(|state| state.rebuild()).is_some_and(|rebuild| {
+            rebuild.earlier.is_federated && rebuild.global_records == GlobalRecords::Unknown
+        })
+    }
+
     /// Returns the datacenter of the callers.
     pub fn home(&self) -> &Datacenter {
         &self.datacenters[0].name
@@ -259,33 +267,16 @@ impl FederationView {
         self.rules.sizes().get(&fold(service))
     }
 
-    /// Returns how many of a service's unhealthy instances in `dc` have passed before, and are not replaced: by the stored
-    /// size, or else by what this server has seen.
-    pub fn failed_instances(&self, dc: &Datacenter, service: &FoldedKey) -> Result<u64, RpcError> {
-        let whole = FailoverTarget::local(service.clone());
-        let stored = self.sizes(service).and_then(|sizes| sizes.get(&whole.name(dc)));
-        let seen =
-            || self.counts().get(dc, service).map(|entry| size::first(entry.count, entry.failed));
-        let Some(before) = stored.or_else(seen) else { return Ok(0) };
-        let lookup = whole.count_lookup(None);
-        Ok(self.follow(before, dc, &lookup, self.count(dc, &lookup)?)?.failed)
+    /// Returns the stored size of the target in `dc` for the lookups of a whole service.
+    pub fn whole_size(&self, service: &Text, dc: &Datacenter) -> Option<TargetSize> {
+        let mut targets = self.sizes(service)?.targets.iter();
+        targets.find(|(name, _)| scope::is_whole_target(name, service, dc)).map(|(_, size)| *size)
     }
 
-    /// Returns the present size of the instances in `dc` that match a lookup. `count` is their present count.
-    pub fn follow(
-        &self,
-        before: TargetSize,
-        dc: &Datacenter,
-        lookup: &CatalogLookup,
-        count: InstanceCount,
-    ) -> Result<TargetSize, RpcError> {
-        // Without a mirror, nothing is known to have changed.
-        let Some(state) = self.state(dc) else { return Ok(before) };
-        let new = match size::first_new_index(before, count) {
-            Some(index) => query::count_since(state, dc, lookup, self.trust(dc), index)?,
-            None => InstanceCount::default(),
-        };
-        Ok(size::follow(before, count, new))
+    /// Returns how many instances a service lacks in `dc` because they have failed. `count` has all of its instances there.
+    pub fn failed_instances(&self, service: &Text, dc: &Datacenter, count: InstanceCount) -> u64 {
+        let size = self.whole_size(service, dc).map(|stored| size::present(stored, count));
+        size.map_or(count.failed() as u64, |size| size::failed(size, count))
     }
 
     /// Returns [`Observations::drain_effect`] for the callers of this view.

@@ -1,7 +1,7 @@
 //! Tells operators how the lookups of services have moved: in the log, the timeline and the metrics.
 //!
 //! The leader reports the lookups of each service and scope that has a stored ceiling, or whose healthy instances are held
-//! back or kept by the comparison. Drains report their own steps.
+//! back, or keep lookups for which no other target has room. Drains report their own steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +74,7 @@ impl MoveReporter {
     }
 
     pub(crate) fn count_records(&self, table: &FailoverTable) {
-        let limited = table.all().filter(|(_, record)| record.ignores_checks).count();
+        let limited = table.all().filter(|(_, record)| record.unchecked_target.is_some()).count();
         self.metrics
             .services
             .set(table.all().filter(|(_, record)| record.is_failover()).count() as f64);
@@ -207,7 +207,7 @@ fn has_record(view: &FederationView, service: &FoldedKey, scope: &str) -> bool {
 }
 
 /// Returns whether the requested instances are too few, although no ceiling may be stored: they have always been below the
-/// minimum, or the comparison keeps their lookups.
+/// minimum, or no other target has room for their lookups.
 fn is_unusual(decision: &Decision) -> bool {
     let is_held_back =
         decision.reason == Reason::TooFewHealthy && decision.candidates[0].status.is_usable();
@@ -221,7 +221,7 @@ fn is_first_instance(before: &FederationView, service: &FoldedKey, decision: &De
     is_local
         && before.sizes(service).is_some_and(|sizes| {
             sizes.get(&requested.name).is_none()
-                && sizes.targets.iter().any(|(_, size)| !size.healthy.is_empty())
+                && sizes.targets.iter().any(|(_, size)| size.instances > 0)
         })
 }
 

@@ -46,17 +46,16 @@ struct Pause {
 }
 
 impl PausedTargets {
-    /// Gives the targets that are back in time their earlier ceilings. Returns whether there were any.
+    /// Gives the targets that are back in time their earlier ceilings.
     pub(super) fn restore(
         &mut self,
         policy: &FailoverPolicy,
         candidates: &mut [Candidate],
         now: Duration,
-    ) -> bool {
+    ) {
         self.pauses.retain(|_, pause| now < pause.end);
         self.restores.retain(|_, (_, end)| now < *end);
 
-        let mut has_restored = false;
         for candidate in
             candidates.iter_mut().filter(|candidate| !is_interrupted(policy, candidate))
         {
@@ -67,10 +66,8 @@ impl PausedTargets {
             if *count <= RESTORES_MAX {
                 candidate.status = candidate.status.with_stored(pause.before.as_ref());
                 candidate.stored = pause.before;
-                has_restored = true;
             }
         }
-        has_restored
     }
 
     /// Notes the interrupted targets whose `next` ceilings are lower than their stored ones. `outage_end` tells until when
@@ -190,7 +187,9 @@ mod tests {
             }
 
             target.status = TargetStatus { reachable: true, ..Default::default() };
-            paused.restore(&policy, &mut [target], Duration::from_secs(hours * 3600))
+            let mut back = [target];
+            paused.restore(&policy, &mut back, Duration::from_secs(hours * 3600));
+            back[0].stored.is_none()
         };
 
         assert!(is_restored_after(true, &[LeaseExpired], 23));

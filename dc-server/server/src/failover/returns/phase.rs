@@ -21,7 +21,7 @@ pub(super) enum ReturnEvent {
     Step,
     /// The ceiling has reached another limit, and cannot rise further for now.
     Stall,
-    /// The target gets worse during its hold-down time or its steps.
+    /// The ceiling falls, or the target gets worse during its hold-down time or its steps.
     Setback,
 }
 

@@ -1,16 +1,12 @@
 //! Decides on the stored ceilings of a service's targets. Pure functions, called by the leader
 //! ([`crate::failover::task`]). A target is the instances of a service in one datacenter, and its ceiling is
-//! the percentage of its lookups that it accepts. A target is complete when it meets `min_healthy` and
-//! `return_healthy` again ([`TargetStatus::is_complete`]).
-//! Points in time count from the start of the server.
+//! the percentage of its lookups that it accepts. Points in time count from the start of the server.
 //!
-//! A ceiling falls at once. It rises in steps of 10 % once its target has been complete for the hold-down time, through the
-//! phases in [`super::phase`].
+//! A ceiling falls at once. After the hold-down time, it rises in steps of 10 % as far as its target permits, through the
+//! phases in [`super::phase`]. If it falls to 0 soon after a step (a relapse), its next hold-down time is twice as long.
 //!
-//! A ceiling is only stored if it moves lookups. A drain only lowers the stored ceiling of a target
-//! that is not complete, because a drain returns in steps of its own. If a target fails again
-//! during or soon after a return (a relapse), its next hold-down time is twice as long. A ceiling that a deployment has
-//! lowered needs no permission, and is no relapse.
+//! A ceiling is only stored if it moves lookups. The part that a drain moves is not stored, because a drain returns in steps of its
+//! own. A ceiling that has fallen without a failure needs no permission, and is no relapse.
 //!
 //! Errors that proxies report can also move lookups away, in steps. If such a move takes a step
 //! back, the ceiling rises at once, because the targets that received the lookups are overloaded.
@@ -37,7 +33,7 @@ use crate::failover::{
         ceiling::{Ceiling, Evidence, TargetStatus, ceilings},
         shares::{EPSILON, divide, intact_share},
     },
-    facts::waits::awaits_permission,
+    facts::scope,
 };
 
 /// How much a ceiling rises in one step, in percentage points.
@@ -46,7 +42,7 @@ const STEP_PERCENT: u8 = 10;
 /// Maximum number of relapses that are counted for a target. Each one doubles its hold-down time.
 const RELAPSES_MAX: u8 = 3;
 
-/// How long after a return a new failure counts as a relapse, as a multiple of the policy's `hold_down`.
+/// How long after a step a new failure counts as a relapse, as a multiple of the policy's `hold_down`.
 const PROBATION_FACTOR: u32 = 10;
 
 /// What the leader remembers of a service between two checks. A new leader begins the hold-down time again.
@@ -54,7 +50,7 @@ const PROBATION_FACTOR: u32 = 10;
 pub struct ProgressMemory {
     /// When the ceiling of each target rises next.
     next_steps: BTreeMap<Text, Duration>,
-    /// For each target whose lookups have returned: until when a new failure counts as a relapse, and the
+    /// For each target whose ceiling has risen lately: until when a new failure counts as a relapse, and the
     /// number of its relapses so far.
     probations: BTreeMap<Text, (Duration, u8)>,
     pub(super) paused: PausedTargets,
@@ -67,14 +63,17 @@ impl ProgressMemory {
         self.next_steps.values().chain(probations).copied().chain(self.paused.next_check()).min()
     }
 
-    /// Returns the memory for a scope that takes its ceilings over from the whole service, whose memory this is. Their
-    /// returns then end together.
-    pub(super) fn for_scope(&self, candidates: &[Candidate], home: &Datacenter) -> Self {
-        let inheriting = candidates.iter().filter(|candidate| candidate.stored.is_some());
-        let next_steps = inheriting.filter_map(|Candidate { name, target, .. }| {
-            Some((name.clone(), *self.next_steps.get(&target.whole_service().name(home))?))
-        });
-        Self { next_steps: next_steps.collect(), ..Self::default() }
+    /// Takes over the timers of the `whole` service for the targets that follow its ceilings. Their returns then end together.
+    pub(super) fn follow(&mut self, whole: &Self, candidates: &[Candidate], home: &Datacenter) {
+        for Candidate { name, target, .. } in candidates
+            .iter()
+            .filter(|candidate| candidate.follows_whole_service && candidate.stored.is_some())
+        {
+            let dc = target.dc.as_ref().unwrap_or(home);
+            let mut steps = whole.next_steps.iter();
+            let step = steps.find(|(other, _)| scope::is_whole_target(other, &target.service, dc));
+            self.next_steps.extend(step.map(|(_, due)| (name.clone(), *due)));
+        }
     }
 }
 
@@ -128,16 +127,13 @@ pub fn hold_down(policy: &FailoverPolicy, stored: &StoredCeiling) -> Duration {
 /// Returns whether the return to a target waits for an operator to run `causeway failover return`.
 /// A ceiling that follows a move because of errors still rises when that move takes a step back.
 pub fn needs_permission(policy: &FailoverPolicy, stored: &StoredCeiling) -> bool {
-    policy.returns == ReturnMode::Manual && awaits_permission(stored)
+    policy.returns == ReturnMode::Manual && stored.awaits_permission()
 }
 
-/// Returns the ceiling after an operator has permitted the return, which also resets its relapses. If the service was
-/// made smaller or removed in a reachable datacenter, its present size becomes normal.
-pub fn permit_return(Candidate { stored, status, .. }: &Candidate) -> Option<StoredCeiling> {
-    let stored = stored.clone()?;
-    let registered = if status.reachable { status.count.total_weight } else { u64::MAX };
+/// Returns the ceiling after an operator has permitted the return, which also resets its relapses.
+pub fn permit_return(stored: &StoredCeiling) -> StoredCeiling {
     let phase = next_phase(stored.phase, ReturnEvent::Permission);
-    Some(StoredCeiling { normal: stored.normal.min(registered), phase, relapses: 0, ..stored })
+    StoredCeiling { phase, relapses: 0, ..stored.clone() }
 }
 
 /// While the requested target has recovered and only waits for an operator, holds back the substitutes that wait for an
@@ -148,19 +144,14 @@ pub(super) fn adopt_waits(
     candidates: &mut [Candidate],
     waiting: &BTreeSet<Text>,
 ) {
-    let has_recovered = candidates[0].status.is_complete(policy);
+    let has_recovered = candidates[0].status.has_recovered(policy);
     let only_waits = has_recovered
         && candidates[0].stored.as_ref().is_some_and(|stored| needs_permission(policy, stored));
 
     for Candidate { name, status, stored, .. } in &mut candidates[1..] {
         if only_waits && waiting.contains(name) && status.is_usable() {
             let cause = CeilingCause::RemoteWait;
-            *stored = Some(StoredCeiling {
-                target: name.clone(),
-                normal: status.normal,
-                cause,
-                ..Default::default()
-            });
+            *stored = Some(StoredCeiling { target: name.clone(), cause, ..Default::default() });
         }
         // A requested target that fails again needs its substitutes.
         stored.take_if(|stored| stored.cause == CeilingCause::RemoteWait && !has_recovered);
@@ -184,6 +175,8 @@ fn is_needed(
 
     let target = &statuses[at];
     let may_rise = target.is_complete(policy) && !needs_permission(policy, stored);
+    let awaits_operator =
+        needs_permission(policy, stored) && stored.cause != CeilingCause::RemoteWait;
     let stays = if usual > 0.0 {
         // A waiting target answers if no other one can. Its ceiling then moves nothing, but must stay until the
         // target is complete and may take its lookups back.
@@ -192,20 +185,19 @@ fn is_needed(
         // A datacenter can drop back among the nearest ones during an outage, or with the first round trips after it, and
         // then move up again. So its return goes on while the requested target does not answer all lookups.
         let is_out = !target.reachable || target.evidence != Evidence::Confirmed;
-        (is_out || may_rise) && shares[0] < 1.0 - EPSILON
+        let goes_on = (is_out || may_rise || awaits_operator) && shares[0] < 1.0 - EPSILON;
+        // The instances of a rebuilt datacenter may not have registered yet.
+        goes_on || (at == 0 && awaits_operator)
     };
     moves_lookups || (!is_new && stays)
 }
 
-/// Returns why a target is limited. A ceiling that a failure has lowered keeps that cause during its return, but not if
-/// it only stays low because the service was scaled in.
+/// Returns why a target is limited. A ceiling that a failure has lowered keeps that cause until its return is over.
 fn cause(policy: &FailoverPolicy, candidate: &Candidate, present: &Ceiling) -> CeilingCause {
     let Candidate { status, stored, .. } = candidate;
-    let is_complete = status.is_complete(policy);
-    let lacks_instances = present.instances < 1.0 || !is_complete;
     let found = if status.errors.is_some() && present.errors <= present.by_condition() {
         CeilingCause::Errors
-    } else if present.by_connection() < 1.0 || (lacks_instances && status.has_failed) {
+    } else if present.by_connection() < 1.0 || status.has_failed(policy) {
         CeilingCause::Failure
     } else {
         CeilingCause::Deployment
@@ -215,9 +207,6 @@ fn cause(policy: &FailoverPolicy, candidate: &Candidate, present: &Ceiling) -> C
     match (stored.cause, found) {
         (CeilingCause::Deployment, _) | (CeilingCause::Errors, CeilingCause::Errors) => found,
         (CeilingCause::RemoteWait, _) => CeilingCause::RemoteWait,
-        (_, CeilingCause::Deployment) if lacks_instances && !needs_permission(policy, stored) => {
-            found
-        }
         _ => CeilingCause::Failure,
     }
 }
@@ -232,13 +221,12 @@ struct Timers<'a> {
 }
 
 impl Timers<'_> {
-    /// Lowers the stored ceiling of a target to the `present` one at once, or raises it, but only while the
-    /// target is complete. Returns the new ceiling, or `None` once it is 100 %.
+    /// Lowers the stored ceiling of a target to the `present` one at once, or raises it by the steps that are due.
+    /// Returns the new ceiling, or `None` once it is 100 %.
     fn follow(&mut self, candidate: &Candidate, present: &Ceiling) -> Option<StoredCeiling> {
         let Candidate { name, status, stored, .. } = candidate;
-        let is_complete = status.is_complete(self.policy);
-        let limit = present.by_condition().min(if is_complete { 1.0 } else { present.drain });
-        let limit = (limit * 100.0 - EPSILON).ceil() as u8;
+        let has_recovered = status.has_recovered(self.policy);
+        let limit = (present.by_condition() * 100.0 - EPSILON).ceil() as u8;
 
         let unlimited =
             || StoredCeiling { target: name.clone(), percent: 100, ..Default::default() };
@@ -246,19 +234,17 @@ impl Timers<'_> {
         next.cause = cause(self.policy, candidate, present);
         let falls = limit < next.percent;
         let is_returning = next.phase == ReturnPhase::Rising || self.due.contains_key(name);
-        if falls || (is_returning && !is_complete) {
-            next.relapses = self.relapses(&next, falls);
-            if is_returning {
-                next.phase = next_phase(next.phase, ReturnEvent::Setback);
-            }
+        if falls || (is_returning && !has_recovered) {
+            next.phase = next_phase(next.phase, ReturnEvent::Setback);
         }
-        if falls {
-            next.percent = limit;
-            next.normal = status.normal;
+        if falls && limit == 0 {
+            let probation = self.memory.probations.get(name);
+            next.relapses = probation.map_or(0, |(_, relapses)| RELAPSES_MAX.min(relapses + 1));
         }
+        next.percent = next.percent.min(limit);
 
         match next.cause {
-            _ if limit <= next.percent || !is_complete => {
+            _ if limit <= next.percent || !has_recovered => {
                 next.phase = next_phase(next.phase, ReturnEvent::Stall);
             }
             _ if status.evidence == Evidence::Awaited => {}
@@ -268,7 +254,7 @@ impl Timers<'_> {
 
         debug_assert!(next.percent <= limit, "a stored ceiling is never above the present one");
         if stored.as_ref().is_some_and(|before| next.percent > before.percent) {
-            debug_assert!(is_complete, "a ceiling only rises while its target is complete");
+            debug_assert!(has_recovered, "a ceiling only rises once its target has recovered");
             debug_assert!(
                 status.evidence != Evidence::Awaited,
                 "a ceiling never rises while the confirmation of its instances is awaited"
@@ -281,20 +267,9 @@ impl Timers<'_> {
         (next.percent < 100).then_some(next)
     }
 
-    /// Returns the relapses of a target that has just got worse.
-    fn relapses(&self, stored: &StoredCeiling, falls: bool) -> u8 {
-        let probation = self.memory.probations.get(&stored.target).filter(|_| falls);
-        let relapses = match probation {
-            _ if stored.cause == CeilingCause::Deployment => stored.relapses,
-            Some((_, relapses)) => relapses + 1,
-            None => stored.relapses + u8::from(stored.phase == ReturnPhase::Rising),
-        };
-        relapses.min(RELAPSES_MAX)
-    }
-
     /// Raises a ceiling by the steps that are due, up to `limit` percent, unless it waits for an
     /// operator. The first step follows the hold-down time, and each further one a tenth of
-    /// `return_over`. Reaching the limit begins the time in which a failure is a relapse.
+    /// `return_over`. Each step begins the time in which a failure is a relapse.
     fn raise(&mut self, mut stored: StoredCeiling, limit: u8) -> StoredCeiling {
         let Self { policy, now, .. } = *self;
         if needs_permission(policy, &stored) {
@@ -312,13 +287,14 @@ impl Timers<'_> {
             stored.percent = (stored.percent + STEP_PERCENT).min(limit);
             stored.phase = next_phase(stored.phase, ReturnEvent::Step);
             due = due.saturating_add(step);
+            if stored.cause != CeilingCause::Deployment {
+                let end = now.saturating_add(policy.hold_down.saturating_mul(PROBATION_FACTOR));
+                self.memory.probations.insert(stored.target.clone(), (end, stored.relapses));
+            }
         }
 
         if stored.percent < limit {
             self.memory.next_steps.insert(stored.target.clone(), due);
-        } else if stored.cause != CeilingCause::Deployment {
-            let end = now.saturating_add(policy.hold_down.saturating_mul(PROBATION_FACTOR));
-            self.memory.probations.insert(stored.target.clone(), (end, stored.relapses));
         }
         stored
     }

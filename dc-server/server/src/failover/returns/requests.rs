@@ -4,7 +4,6 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use api::{
     catalog::{Text, fold},
-    failover_policy::FailoverPolicy,
     rpc::{Answer, RpcError, RpcRequest},
 };
 use host::blocking::in_place;
@@ -16,7 +15,10 @@ use crate::{
     context::Context,
     failover::{
         Failover,
-        decision::{candidate::Targets, ceiling::TargetStatus, plan::plan_subject},
+        decision::{
+            candidate::{Candidate, Targets},
+            plan::plan_subject,
+        },
         facts::{scope, size, view::FederationView},
         signals::requests::SignalRequests,
     },
@@ -74,25 +76,23 @@ impl ReturnRequests {
 /// Adds the records that a service has after an operator has permitted its return.
 fn permit(view: &FederationView, service: &FoldedKey, changes: &mut RecordChanges) {
     let known = view.failover(service);
-    let ignores_checks = known.is_some_and(|known| known.ignores_checks);
+    let ignores_checks = known.is_some_and(|known| known.unchecked_target.is_some());
     let mut sizes = view.sizes(service).cloned().unwrap_or_default();
-    let mut ceilings = Vec::new();
     for scope in [LookupScope::default()].into_iter().chain(sizes.scopes.clone()) {
         // A scope that has become invalid has no plan or no targets. The leader would drop its records, too.
         let subject = scope::subject(service, &scope);
         let Ok(Some((plan, _))) = plan_subject(view, &subject) else { continue };
-        for candidate in Targets::new(view, &plan, &subject).all().unwrap_or_default() {
-            ceilings.extend(permit_return(&candidate));
-            let stored = sizes.targets.iter_mut().find(|(name, _)| *name == candidate.name);
-            if let Some((_, stored)) = stored.filter(|_| candidate.status.reachable) {
-                *stored = size::registered(*stored);
-                if ignores_checks {
-                    stored.failed = 0;
-                } else if accepts_failed(&plan.policy, &candidate.status) {
-                    // They may be starting after all, so the few that pass do not get all lookups at once.
-                    stored.stopped = std::mem::take(&mut stored.failed);
-                    stored.awaits_stopped = stored.stopped > 0;
-                }
+        for Candidate { name, status, size, .. } in
+            Targets::new(view, &plan, &subject).all().unwrap_or_default()
+        {
+            let stored = sizes.targets.iter_mut().find(|(other, _)| *other == name);
+            if let Some((_, stored)) = stored.filter(|_| status.reachable) {
+                // Otherwise the failed instances would make `max_failing` apply again.
+                *stored = if ignores_checks {
+                    size::first(status.count, 0)
+                } else {
+                    size::accepted(size, status.count)
+                };
             }
         }
     }
@@ -101,47 +101,8 @@ fn permit(view: &FederationView, service: &FoldedKey, changes: &mut RecordChange
         changes.sizes.push((service.clone(), sizes));
     }
     if let Some(known) = known {
-        let has_ceilings = !ceilings.is_empty();
-        let record =
-            has_ceilings.then(|| ServiceFailover { ceilings, may_return: true, ..known.clone() });
-        changes.failovers.push((service.clone(), record.unwrap_or_default()));
-    }
-}
-
-/// Returns whether the request gives up the failed instances of a target that are still registered. An operator may permit
-/// a manual return while most instances are still starting, and then wants the return to wait for them.
-fn accepts_failed(policy: &FailoverPolicy, target: &TargetStatus) -> bool {
-    let is_early_permission =
-        target.needs_permission(policy) && 2 * target.count.healthy_weight < target.normal;
-    target.count.healthy > 0 && !is_early_permission
-}
-
-#[cfg(test)]
-mod tests {
-    use state::{WriteOp, sizes::ServiceSizes};
-
-    use super::*;
-    use crate::failover::{
-        facts::target::FailoverTarget,
-        fixture::{TestFederation, dc},
-    };
-
-    #[test]
-    fn failed_instances_are_given_up_unless_none_is_left() {
-        for (passing, expected) in [(3, Some(0)), (0, None)] {
-            let mut federation = TestFederation::new(2);
-            federation.register(1, "web", "a", passing, 2);
-            let target = FailoverTarget::local("web".into());
-            let count = federation.views()[0].count(&dc(1), &target.count_lookup(None)).unwrap();
-            let sizes = ServiceSizes {
-                targets: vec![(target.name(&dc(1)), size::first(count, 2))],
-                ..Default::default()
-            };
-            federation.write(1, &WriteOp::SetSizes { services: vec![("web".into(), sizes)] });
-
-            let mut changes = RecordChanges::default();
-            permit(&federation.views()[0], &"web".into(), &mut changes);
-            assert_eq!(changes.sizes.first().map(|(_, sizes)| sizes.targets[0].1.failed), expected);
-        }
+        let ceilings = known.ceilings.iter().map(permit_return).collect();
+        let record = ServiceFailover { ceilings, unchecked_target: None };
+        changes.failovers.push((service.clone(), record));
     }
 }

@@ -22,13 +22,16 @@ use super::{
 };
 use crate::failover::{
     decision::{
-        candidate::{Candidate, Targets, compare},
+        candidate::{Candidate, Targets},
         check_limit::ignoring_checks,
         plan::{FailoverPlan, plan_subject},
-        record_format::with_ceilings,
         shares::divide,
     },
-    facts::{scope, size::SizeTimers, view::FederationView, waits::awaits_permission},
+    facts::{
+        scope,
+        size::{self, SizeTimers},
+        view::FederationView,
+    },
 };
 
 /// How long after its start a server may still lack other datacenters or their mirrors. Until then,
@@ -81,8 +84,6 @@ struct ScopeTargets {
     scope: LookupScope,
     plan: FailoverPlan,
     candidates: Vec<Candidate>,
-    /// See [`Targets::follows_whole_service`].
-    follows_whole_service: bool,
 }
 
 impl RecordFacts<'_> {
@@ -147,8 +148,7 @@ impl RecordFacts<'_> {
             let due = self.now + LIMIT_INTERVAL;
             records.next_check = Some(records.next_check.map_or(due, |other| other.min(due)));
         } else if !ceilings.is_empty() {
-            let shares = all[0].shares(&ceilings);
-            records.failover = with_ceilings(ceilings, candidates, &shares);
+            records.failover = Some(ServiceFailover { ceilings, unchecked_target: None });
         }
         Ok(records)
     }
@@ -164,10 +164,8 @@ impl RecordFacts<'_> {
         if plan.targets.len() < 2 && plan.policy.max_failing.is_none() {
             return Ok(None);
         }
-        let targets = Targets::new(self.view, &plan, &subject);
-        let candidates = targets.all()?;
-        let follows_whole_service = targets.follows_whole_service();
-        Ok(Some(ScopeTargets { scope, plan, candidates, follows_whole_service }))
+        let candidates = Targets::new(self.view, &plan, &subject).all()?;
+        Ok(Some(ScopeTargets { scope, plan, candidates }))
     }
 
     /// Returns the scopes in use, and those that wait for an operator.
@@ -178,7 +176,7 @@ impl RecordFacts<'_> {
             let plan = plan_subject(self.view, &scope::subject(service, scope));
             matches!(plan, Ok(Some((plan, _))) if plan.policy.returns == ReturnMode::Manual)
                 && ceilings.iter().any(|stored| {
-                    scope::scope_of(&stored.target) == name && awaits_permission(stored)
+                    scope::scope_of(&stored.target) == name && stored.awaits_permission()
                 })
         };
         let stored = self.view.sizes(service).into_iter().flat_map(|sizes| &sizes.scopes);
@@ -197,18 +195,19 @@ impl RecordFacts<'_> {
         let sizes = self.view.sizes(service).into_iter().flat_map(|sizes| &sizes.targets);
         let planned =
             whole.into_iter().flat_map(|whole| &whole.candidates).map(|candidate| &candidate.name);
-        let of_failover = self
-            .view
-            .failover(service)
-            .is_some_and(|known| whole.is_none() || !planned.chain([&known.target]).all(is_known));
+        let of_failover = self.view.failover(service).is_some_and(|known| {
+            let limited = known.ceilings.iter().map(|stored| &stored.target);
+            whole.is_none() || !planned.chain(limited).all(is_known)
+        });
         of_failover || !sizes.map(|(name, _)| name).all(is_known)
     }
 
     /// Returns whether no target has an instance any more. A lost datacenter may still have the instances that it had.
     fn is_retired(&self, service: &FoldedKey, targets: &ScopeTargets) -> bool {
-        let is_gone = |Candidate { target, size, .. }: &Candidate| {
-            self.removed.contains(target.datacenter(self.view))
-                || size.healthy.plus(size.unhealthy).is_empty()
+        let is_gone = |Candidate { target, status, size, .. }: &Candidate| {
+            let dc = target.datacenter(self.view);
+            let is_known = self.view.state(dc).is_some() || size.instances == 0;
+            self.removed.contains(dc) || (is_known && status.count.total == 0)
         };
         // A lost datacenter may also have dropped out of the plan.
         let ceilings = self.view.failover(service).map_or(&[][..], |known| &known.ceilings);
@@ -223,9 +222,7 @@ impl RecordFacts<'_> {
         memory: &mut ProgressMemory,
     ) -> Vec<StoredCeiling> {
         let policy = &targets.plan.policy;
-        if memory.paused.restore(policy, &mut targets.candidates, self.now) {
-            compare(&targets.plan, &mut targets.candidates);
-        }
+        memory.paused.restore(policy, &mut targets.candidates, self.now);
         if let Some(survey) = self.survey {
             adopt_waits(policy, &mut targets.candidates, &survey.waiting);
         }
@@ -268,8 +265,13 @@ impl RecordFacts<'_> {
         let stored = |name: &Text| self.view.sizes(service).and_then(|sizes| sizes.get(name));
         for Candidate { name, size, status, .. } in &targets.candidates {
             let mut timers = before.sizes.remove(name).unwrap_or_default();
-            let size = timers.expire(stored(name), *size, &targets.plan.policy, self.now);
-            let size = timers.expire_stopped(size, status.drained > 0, self.now);
+            let had_size = stored(name).is_some_and(|stored| stored.instances > 0);
+            if !had_size && size.instances + status.count.healthy as u64 > 0 {
+                timers.begin_new_target(self.now);
+            }
+            let is_in_use = status.is_usable() && status.drained == 0;
+            let scale_in_delay = is_in_use.then_some(targets.plan.policy.scale_in_delay);
+            let size = timers.settle(*size, status.count, scale_in_delay, self.now);
             if size != Default::default() && !self.is_removed(name) {
                 sizes.targets.push((name.clone(), size));
             }
@@ -298,7 +300,8 @@ impl RecordFacts<'_> {
 impl ScopeTargets {
     fn is_impaired(&self) -> bool {
         self.candidates.iter().any(|candidate| {
-            candidate.status.is_impaired(&self.plan.policy) || candidate.size.stopped > 0
+            candidate.status.is_impaired(&self.plan.policy)
+                || size::missing(candidate.size, candidate.status.count) > 0
         })
     }
 
@@ -313,14 +316,15 @@ impl ScopeTargets {
 }
 
 impl ServiceTimers {
-    /// Lets each scope that gets its first records continue the return of the whole service.
+    /// Lets the targets of scopes that get their first records continue the return of the whole service.
     fn start_new_scopes(&mut self, all: &[ScopeTargets], home: &Datacenter) {
-        for targets in all.iter().filter(|targets| targets.follows_whole_service) {
-            let Some(whole) = self.returns.get(&scope::describe(&LookupScope::default())) else {
-                return;
-            };
-            let memory = whole.for_scope(&targets.candidates, home);
-            self.returns.insert(scope::describe(&targets.scope), memory);
+        let Some(whole) = self.returns.get(&scope::describe(&LookupScope::default())).cloned()
+        else {
+            return;
+        };
+        for targets in all.iter().filter(|targets| targets.scope != LookupScope::default()) {
+            let memory = self.returns.entry(scope::describe(&targets.scope)).or_default();
+            memory.follow(&whole, &targets.candidates, home);
         }
     }
 

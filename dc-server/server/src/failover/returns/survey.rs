@@ -24,7 +24,10 @@ use crate::{
     failover::{
         Failover,
         decision::decide,
-        facts::{scope, view::FederationView, waits::local_waits},
+        facts::{
+            scope::{self, local_waits},
+            view::FederationView,
+        },
         usage::requests::UsageRequests,
     },
 };

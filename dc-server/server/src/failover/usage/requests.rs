@@ -32,7 +32,7 @@ use crate::{
     failover::{
         Failover,
         callers::{CallerTable, completed_drain},
-        facts::{view::FederationView, waits::local_waits},
+        facts::{scope::local_waits, view::FederationView},
         signals::requests::{SignalRequests, is_registered},
         usage::{RemoteUse, UsageReport, remote_uses::USES_MAX},
     },
@@ -133,7 +133,8 @@ impl UsageRequests {
             (earliest.position != ChainPosition::Leaf).then(|| earliest.to_string());
 
         let state = self.context.raft.view().load();
-        let limited = state.failovers().all().filter(|(_, failover)| failover.ignores_checks);
+        let limited =
+            state.failovers().all().filter(|(_, failover)| failover.unchecked_target.is_some());
         usage.limited_services = limited.count();
 
         if self.context.raft.is_leader() {
@@ -149,6 +150,7 @@ impl UsageRequests {
             usage.paths = Some(self.signals.path_coverage());
             usage.waiting =
                 local_waits(&state, &self.context.home).map(|(_, target)| target.clone()).collect();
+            usage.earlier_failovers = self.failover.mirrors.earlier_failovers();
         }
 
         usage.intermediate_life_ms = state.mesh_ca().get().and_then(|ca| {

@@ -19,8 +19,10 @@ use primitives::{duration, msgpack};
 use serde::{Deserialize, Serialize};
 use state::{
     ReplicatedState,
-    catalog::{self, Catalog, CatalogPart},
+    catalog::{self, Catalog, CatalogPart, FoldedKey},
+    failovers::{FailoverTable, ServiceFailover},
     kv,
+    service_table::ServiceRow,
     view::StateView,
     watch::WatchTopic,
 };
@@ -68,6 +70,9 @@ pub struct ReplicationBatch {
     /// All links of gateways, if they are newer than those of the mirror.
     #[serde(rename = "g", default, skip_serializing_if = "Option::is_none")]
     pub gateways: Option<catalog::GatewayLinks>,
+    /// All failovers whose return has not begun, if they differ from those of the mirror.
+    #[serde(rename = "f", default, skip_serializing_if = "Option::is_none")]
+    pub failovers: Option<Vec<(FoldedKey, ServiceRow<ServiceFailover>)>>,
     /// Whether the responding server has an older state than the mirror. The batch is empty then.
     #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
     pub behind: bool,
@@ -103,6 +108,11 @@ impl ReplicationBatch {
         let kv = state.kv().diff(&feed.prefixes, kv, len_aim.min(KEYS_PAGE_LEN));
         let known = feed.gateways.map(|index| if same_datacenter { index } else { 0 });
         let gateways = has_newer_links(newest, known).then(|| newest.gateways().clone());
+        let is_outdated = |known| !same_datacenter || known != failovers_version(state.failovers());
+        let failovers = feed.failovers.is_some_and(is_outdated).then(|| {
+            let rows = mirrored_failovers(state.failovers());
+            rows.map(|(service, row)| (service.clone(), row.clone())).collect()
+        });
         let batch = |since, version, after, catalog| Self {
             created_ms,
             since,
@@ -111,6 +121,7 @@ impl ReplicationBatch {
             catalog,
             kv,
             gateways,
+            failovers,
             ..Self::default()
         };
         let catalog_at = |version| match version {
@@ -183,7 +194,21 @@ impl ReplicationBatch {
     }
 }
 
-/// Returns when there are changes for a mirror.
+/// Returns a number that changes with the failovers that mirrors copy. A write raises the sum of their indexes, unless it also
+/// lowers their number.
+pub(super) fn failovers_version(table: &FailoverTable) -> u64 {
+    let rows = mirrored_failovers(table);
+    rows.fold(0, |sum: u64, (_, row)| sum.wrapping_add(row.modify_index).wrapping_add(1 << 48))
+}
+
+/// Leaves out the steps of returns, each of which would send all records again.
+fn mirrored_failovers(
+    table: &FailoverTable,
+) -> impl Iterator<Item = (&FoldedKey, &ServiceRow<ServiceFailover>)> {
+    table.rows().filter(|(_, row)| !row.record.is_returning())
+}
+
+/// Returns when there are changes for a mirror. Failovers can wait for the next heartbeat.
 async fn changed(view: &StateView, feed: &FeedRequest) {
     let tables = [
         CatalogPart::Nodes,

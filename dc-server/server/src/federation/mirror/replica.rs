@@ -16,10 +16,11 @@ use state::{
     ChangeSet, ReplicatedState,
     catalog::{Catalog, CatalogPart, GatewayLinks},
     clock::ReplicatedClock,
+    failovers::FailoverTable,
     kv::{self, KvTable},
 };
 
-use super::batch::ReplicationBatch;
+use super::batch::{ReplicationBatch, failovers_version};
 
 #[derive(Debug)]
 pub struct Replica {
@@ -39,6 +40,7 @@ struct ReplicaState {
     created_ms: u64,
     catalog: Catalog,
     gateways: GatewayLinks,
+    failovers: FailoverTable,
     kv: KvTable,
     progress: kv::KvProgress,
 }
@@ -116,7 +118,9 @@ impl Replica {
         let prefixes = self.prefixes.clone();
         let (state, since, page) = match &self.pending {
             None if self.needs_full_copy => {
-                return FeedRequest { prefixes, gateways: Some(0), ..FeedRequest::default() };
+                let none = Some(0);
+                let empty = FeedRequest::default();
+                return FeedRequest { prefixes, gateways: none, failovers: none, ..empty };
             }
             None => (&self.complete, self.complete.catalog.version(), None),
             Some(update) => (&update.state, update.base.version(), update.page.clone()),
@@ -129,6 +133,7 @@ impl Replica {
             kv_index: state.progress.index,
             kv_reaped: state.progress.reaped,
             gateways: Some(state.gateways.index()),
+            failovers: Some(failovers_version(&state.failovers)),
         }
     }
 
@@ -194,15 +199,7 @@ impl Replica {
         if batch.behind {
             return Ok(BatchOutcome::Behind);
         }
-        let kv_unchanged = batch.kv.is_empty() && batch.kv.since() == request.kv_index;
-        let catalog_unchanged = batch.catalog.is_empty() && batch.since == batch.version;
-        if self.is_complete()
-            && batch.created_ms == request.created_ms
-            && batch.since == request.catalog
-            && catalog_unchanged
-            && kv_unchanged
-            && batch.gateways.is_none()
-        {
+        if self.is_complete() && changes_nothing(&batch, &request) {
             self.complete.progress = batch.kv.upto();
             return Ok(BatchOutcome::Unchanged { as_of });
         }
@@ -225,6 +222,9 @@ impl Replica {
         if let Some(gateways) = batch.gateways {
             update.state.gateways = gateways;
             changes.catalog_parts.push(CatalogPart::Gateways);
+        }
+        if let Some(rows) = batch.failovers {
+            update.state.failovers = rows.into_iter().collect();
         }
         let last = batch.catalog.last().cloned();
         update.state.catalog.patch(batch.catalog, changes)?;
@@ -322,6 +322,17 @@ impl Replica {
     }
 }
 
+fn changes_nothing(batch: &ReplicationBatch, request: &FeedRequest) -> bool {
+    let kv_unchanged = batch.kv.is_empty() && batch.kv.since() == request.kv_index;
+    let catalog_unchanged = batch.catalog.is_empty() && batch.since == batch.version;
+    batch.created_ms == request.created_ms
+        && batch.since == request.catalog
+        && catalog_unchanged
+        && kv_unchanged
+        && batch.gateways.is_none()
+        && batch.failovers.is_none()
+}
+
 impl ReplicaState {
     /// Returns the state in the form that queries use.
     fn state(&self) -> ReplicatedState {
@@ -330,6 +341,7 @@ impl ReplicaState {
         let kv = self.kv.clone();
         let clock = ReplicatedClock::created_at(self.created_ms);
         ReplicatedState::from_parts(applied, clock, kv, catalog, Default::default())
+            .with_failovers(self.failovers.clone())
     }
 }
 

@@ -18,7 +18,7 @@ use primitives::{
     series::{Counter, Gauge},
 };
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
-use state::{ReplicatedState, catalog::Catalog, kv::KvTable};
+use state::{ReplicatedState, catalog::Catalog, failovers::FailoverTable, kv::KvTable};
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep_until},
@@ -95,6 +95,7 @@ struct MirrorTask {
 struct PreviousState {
     catalog: Catalog,
     kv: KvTable,
+    failovers: FailoverTable,
 }
 
 /// What a response says about the state of the datacenter.
@@ -377,7 +378,8 @@ impl MirrorTask {
             info!(dc = %self.dc, "datacenter was rebuilt; serving its last known services until they are registered again");
             let state = view.load();
             let catalog = state.catalog().clone();
-            self.previous = Some(PreviousState { catalog, kv: state.kv().clone() });
+            let failovers = state.failovers().clone();
+            self.previous = Some(PreviousState { catalog, kv: state.kv().clone(), failovers });
             if !is_partial.load(Ordering::Relaxed) {
                 keys_as_of_us.store(as_of_us.load(Ordering::Relaxed), Ordering::Relaxed);
             }
@@ -391,7 +393,8 @@ impl MirrorTask {
         let applied = state.applied().max(previous.kv.index());
         let kv = previous.kv.clone();
         let completed =
-            ReplicatedState::from_parts(applied, state.clock(), kv, catalog, Default::default());
+            ReplicatedState::from_parts(applied, state.clock(), kv, catalog, Default::default())
+                .with_failovers(previous.failovers.clone());
 
         publish_to(exact, state, &wake);
         // A node that has returned may lack services, which the changes of the replica do not name.

@@ -6,8 +6,12 @@ use std::collections::BTreeMap;
 use api::{catalog::Registration, rpc::FeedRequest};
 use proptest::{prelude::*, sample::select};
 use state::{
-    ChangeSet, LogCommand, ReplicatedState, WriteOp, catalog::Catalog, fixtures::catalog_commands,
-    kv, view::StateView,
+    ChangeSet, LogCommand, ReplicatedState, WriteOp,
+    catalog::Catalog,
+    failovers::{ReturnPhase, ServiceFailover, StoredCeiling},
+    fixtures::catalog_commands,
+    kv,
+    view::StateView,
 };
 
 use super::{
@@ -266,7 +270,8 @@ fn a_mismatching_batch_is_rejected_and_causes_a_full_copy() {
     replica.apply(first.clone(), Default::default()).unwrap();
     let wrong = ReplicationBatch { since: 7, version: 9, ..first };
     assert!(replica.apply(wrong, Default::default()).is_err());
-    assert_eq!(replica.next_request(), FeedRequest { gateways: Some(0), ..FeedRequest::default() });
+    let full = FeedRequest { gateways: Some(0), failovers: Some(0), ..FeedRequest::default() };
+    assert_eq!(replica.next_request(), full);
     let outcome =
         replica.apply(source.batch_for(0, &replica.next_request(), PAGE_LEN), Default::default());
     assert!(
@@ -328,5 +333,23 @@ fn a_mirror_follows_the_links_of_gateways() {
         replica.apply(batch, Default::default()).unwrap();
         assert_eq!(replica.state().catalog(), source.servers[0].state.catalog());
         assert_eq!(source.batch_for(0, &replica.next_request(), PAGE_LEN).gateways, None);
+    }
+}
+
+#[test]
+fn a_mirror_follows_the_failovers_until_their_steps_begin() {
+    let mut source = SourceDatacenter::new(1_000_000);
+    let mut replica = Replica::new(prefixes());
+    for phase in [ReturnPhase::Waiting, ReturnPhase::Permitted, ReturnPhase::Rising] {
+        let ceilings = vec![StoredCeiling { phase, ..Default::default() }];
+        let record = ServiceFailover { ceilings, ..Default::default() };
+        source.write(&WriteOp::SetFailovers { services: vec![("web".into(), record.clone())] });
+        source.apply(0, 1);
+        let batch = source.batch_for(0, &replica.next_request(), PAGE_LEN);
+        replica.apply(batch, Default::default()).unwrap();
+
+        let expected = Some(&record).filter(|_| phase != ReturnPhase::Rising);
+        assert_eq!(replica.state().failovers().get(&"web".into()), expected);
+        assert_eq!(source.batch_for(0, &replica.next_request(), PAGE_LEN).failovers, None);
     }
 }

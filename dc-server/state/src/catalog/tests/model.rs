@@ -22,10 +22,8 @@ fn same(a: &str, b: &str) -> bool {
 fn put<T: PartialEq>(index: u64, found: Option<IndexedRecord<T>>, value: T) -> IndexedRecord<T> {
     match found {
         Some(found) if found.value == value => found,
-        Some(found) => {
-            IndexedRecord { value, create_index: found.create_index, modify_index: index }
-        }
-        None => IndexedRecord { value, create_index: index, modify_index: index },
+        Some(found) => IndexedRecord::new(value, found.create_index, index),
+        None => IndexedRecord::new(value, index, index),
     }
 }
 
@@ -99,7 +97,7 @@ impl CatalogModel {
         }
         let create_index = known.or(holder).map_or(index, |record| record.create_index);
         self.nodes.retain(|other| !same(&other.value.name, &node.name));
-        self.nodes.push(IndexedRecord { value: node.clone(), create_index, modify_index: index });
+        self.nodes.push(IndexedRecord::new(node.clone(), create_index, index));
         Some(())
     }
 

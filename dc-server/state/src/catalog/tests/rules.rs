@@ -344,3 +344,20 @@ fn records_cannot_be_restored_without_their_node() {
     assert_eq!(orphan.to_string(), "it has a record on node \"a\", but not the node");
     assert!(empty.restore_check(msgpack::decode(&check).unwrap()).is_err());
 }
+
+#[test]
+fn only_the_first_checks_of_an_instance_are_starting_until_they_are_not_critical() {
+    use CheckStatus::{Critical, Warning};
+
+    let mut catalog = TestCatalog::new();
+    let mut is_starting_after = |id, status| {
+        catalog.register(with(node("a", ""), "web", &[(id, "web", status)]));
+        catalog.host("a").unwrap().check(id).unwrap().is_starting
+    };
+    let steps =
+        [("up", Critical), ("up", Critical), ("up", Warning), ("up", Critical), ("new", Critical)];
+    assert_eq!(
+        steps.map(|(id, status)| is_starting_after(id, status)),
+        [true, true, false, false, false]
+    );
+}

@@ -23,11 +23,11 @@ pub(in crate::failover) fn sized(healthy: usize, total: usize, weight: u16) -> T
         weight_max: weight,
         ..InstanceCount::default()
     };
-    let has_failed = healthy < total;
     TargetStatus {
         count,
         normal: total_weight,
-        has_failed,
+        counted: total_weight,
+        has_failures: healthy < total,
         reachable: true,
         ..TargetStatus::default()
     }
@@ -39,6 +39,11 @@ fn in_order(min: u32) -> FailoverPolicy {
 
 fn by_capacity() -> FailoverPolicy {
     FailoverPolicy { mode: FailoverMode::ByCapacity, ..FailoverPolicy::default() }
+}
+
+/// Takes the healthy and the normal instances of each target.
+fn shares_of<const N: usize>(policy: &FailoverPolicy, sizes: [(usize, usize); N]) -> Vec<u8> {
+    percents(policy, sizes.map(|(healthy, all)| sized(healthy, all, 1)))
 }
 
 fn percents<const N: usize>(policy: &FailoverPolicy, targets: [TargetStatus; N]) -> Vec<u8> {
@@ -68,6 +73,66 @@ fn the_first_target_with_enough_instances_answers() {
     let lost = TargetStatus { reachable: false, ..target(3) };
     assert_eq!(percents(&in_order(1), [target(0), lost, target(2)]), [0, 0, 100]);
     assert_eq!(percents(&in_order(1), [0, 0].map(target)), [0, 0]);
+}
+
+#[test]
+fn below_half_a_target_passes_on_what_it_cannot_carry() {
+    let default = FailoverPolicy::default();
+    let kept = [5, 4, 2, 1, 0].map(|healthy| shares_of(&default, [(healthy, 10), (10, 10)])[0]);
+    assert_eq!(kept, [100, 50, 25, 12, 0]);
+}
+
+#[test]
+fn moved_lookups_fill_the_other_targets_in_order() {
+    let default = FailoverPolicy::default();
+    assert_eq!(shares_of(&default, [(0, 10), (10, 10), (10, 10)]), [0, 100, 0]);
+    assert_eq!(shares_of(&default, [(0, 10), (2, 2), (10, 10)]), [0, 20, 80]);
+    assert_eq!(shares_of(&default, [(0, 10), (4, 10), (10, 10)]), [0, 24, 76]);
+    assert_eq!(shares_of(&default, [(2, 10), (3, 3), (2, 2)]), [43, 34, 23]);
+}
+
+#[test]
+fn senders_divide_the_room_of_a_target() {
+    let sizes = [(0, 10), (10, 10), (0, 10), (30, 30)];
+    assert_eq!(shares_of(&FailoverPolicy::default(), sizes), [0, 50, 0, 50]);
+
+    let back_after_a_loss = [target(0), stored(0, target(10)), target(10)];
+    assert_eq!(percents(&FailoverPolicy::default(), back_after_a_loss), [0, 0, 100]);
+}
+
+#[test]
+fn a_number_or_a_manual_return_keeps_the_lookups_together() {
+    let manual = FailoverPolicy { returns: ReturnMode::Manual, ..FailoverPolicy::default() };
+    for policy in [in_order(1), manual] {
+        assert_eq!(shares_of(&policy, [(1, 10), (10, 10)]), [100, 0]);
+        assert_eq!(shares_of(&policy, [(0, 10), (1, 1), (10, 10)]), [0, 100, 0]);
+    }
+}
+
+#[test]
+fn a_percentage_moves_the_lookups_for_which_others_have_room() {
+    let half = FailoverPolicy { min_healthy: MinHealthy::Percent(50), ..FailoverPolicy::default() };
+    assert_eq!(shares_of(&half, [(4, 10), (10, 10)]), [0, 100]);
+    assert_eq!(shares_of(&half, [(4, 10), (5, 5)]), [50, 50]);
+    assert_eq!(shares_of(&half, [(4, 10), (1, 1)]), [88, 12], "both have a load of 2.2");
+}
+
+#[test]
+fn a_hold_down_gives_way_to_an_overload_but_a_manual_return_does_not() {
+    let waiting = TargetStatus { awaits_permission: true, ..stored(0, target(10)) };
+    let manual = FailoverPolicy { returns: ReturnMode::Manual, ..FailoverPolicy::default() };
+    let with = |policy, others| percents(policy, [waiting, sized(others, others, 1)])[0];
+    let policies = [FailoverPolicy::default(), in_order(1), manual];
+    assert_eq!(policies.each_ref().map(|policy| with(policy, 10)), [0, 0, 0]);
+    assert_eq!(policies.each_ref().map(|policy| with(policy, 1)), [90, 90, 0]);
+}
+
+#[test]
+fn if_all_targets_wait_for_an_operator_each_takes_what_it_can_carry() {
+    let manual = FailoverPolicy { returns: ReturnMode::Manual, ..FailoverPolicy::default() };
+    let waiting = |healthy| TargetStatus { awaits_permission: true, ..stored(0, target(healthy)) };
+    assert_eq!(percents(&manual, [10, 10].map(waiting)), [100, 0]);
+    assert_eq!(percents(&manual, [2, 10].map(waiting)), [25, 75]);
 }
 
 #[test]
@@ -158,7 +223,7 @@ impl Damage {
                 let count = &mut target.count;
                 count.healthy = count.healthy.saturating_sub(failed);
                 count.healthy_weight = count.healthy as u64 * u64::from(count.weight_max);
-                target.has_failed = true;
+                target.has_failures = true;
             }
             Damage::Loss => target.reachable = false,
             Damage::Degradation => target.is_degraded = true,
@@ -208,7 +273,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(4000))]
 
     #[test]
-    fn a_target_that_gets_worse_gains_nothing_and_takes_nothing_from_others(
+    fn only_usable_targets_answer_and_none_is_overloaded_beside_one_with_room(
         (policy, mut targets) in any_federation(),
         waiting in proptest::option::of((0..4_usize, 0..10_u8)),
         events in proptest::collection::vec((0..4_usize, any_damage()), 1..8),
@@ -218,40 +283,32 @@ proptest! {
             targets[at % len].stored = Some(10 * steps);
         }
         for (at, damage) in events {
-            let at = at % len;
-            let before = divide(&policy, &targets);
-            damage.apply(&mut targets[at]);
-            let after = divide(&policy, &targets);
-            // If all paths fail, the path checks are ignored.
-            if targets.iter().all(|target| target.is_blocked || !target.is_usable()) {
-                break;
-            }
-            // The lookups of a degraded target, or one with errors, follow what the others can carry.
-            let follows = |target: &TargetStatus| target.is_degraded || target.errors.is_some();
-            let is_exempt = (0..len).any(|other| other != at && follows(&targets[other]));
-            // Such a target gives up more lookups when errors rule out its smallest substitute. That substitute still
-            // takes the part which nobody else can carry, so it can gain.
-            if !(is_exempt && matches!(damage, Damage::Errors(0))) {
-                prop_assert!(after[at] <= before[at] + 1e-6, "{before:?}, then {after:?}: {targets:#?}");
-            }
-            for other in (0..len).filter(|other| *other != at && !is_exempt) {
-                prop_assert!(after[other] >= before[other] - 1e-6, "{before:?}, then {after:?}: {targets:#?}");
-            }
-            for (target, share) in zip(&targets, after) {
-                prop_assert!(share == 0.0 || target.is_usable());
+            damage.apply(&mut targets[at % len]);
+            let ceilings = ceilings(&policy, &targets);
+            let division = Division::new(&policy, &targets, &ceilings, LOAD_MAX);
+            let loads = division.loads(&targets);
+            let is_free = |at: &usize| Hold::of(&policy, &targets[*at], &ceilings[*at]) == Hold::default();
+            let has_room = (0..len).filter(is_free).any(|at| loads[at] < LOAD_MAX - 1e-6);
+            for at in 0..len {
+                let share = division.shares[at];
+                prop_assert!(share == 0.0 || targets[at].is_usable());
+                let has_received = share > division.demand.offers[at] * ceilings[at].value() + 1e-6;
+                if policy.overflows() && has_room && has_received {
+                    prop_assert!(loads[at] <= LOAD_MAX + 1e-6, "{loads:?}: {targets:#?}");
+                }
             }
         }
     }
 
     #[test]
-    fn damage_to_a_target_without_lookups_moves_nothing(
+    fn damage_to_other_targets_moves_nothing_from_an_intact_one(
         (policy, mut targets) in any_federation(),
-        (at, damage) in (0..4_usize, any_damage()),
+        (at, damage) in (1..4_usize, any_damage()),
     ) {
-        let at = at % targets.len();
         let before = divide(&policy, &targets);
-        damage.apply(&mut targets[at]);
-        if before[at] == 0.0 {
+        let is_intact = Ceiling::of(&policy, &targets[0]).value() == 1.0;
+        if is_intact && policy.mode.weights().is_none() && at < targets.len() {
+            damage.apply(&mut targets[at]);
             prop_assert_eq!(divide(&policy, &targets), before);
         }
     }
@@ -266,9 +323,7 @@ proptest! {
         targets[at].drained = 10 * step;
         let after = divide(&policy, &targets)[at];
         let expected = before[at] * f64::from(10 - step) / 10.0;
-        // With `by_capacity` and `spill`, a substitute keeps what still fits into the rest of its capacity.
-        let has_own_offer = at == 0 || matches!(policy.mode, FailoverMode::InOrder | FailoverMode::Weights(_));
-        if has_own_offer && targets.iter().all(|it| it.is_sufficient(&policy)) {
+        if targets.iter().all(|it| it.is_sufficient(&policy)) {
             prop_assert!((after - expected).abs() < 1e-6, "{after} instead of {expected}");
         }
     }

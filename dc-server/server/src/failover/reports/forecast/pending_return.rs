@@ -2,8 +2,8 @@
 //! [`crate::failover::returns::progress`].
 //!
 //! A *target* is the instances of a service in one datacenter. After a failure, the leader stores a
-//! *ceiling*, a limit on the target's lookups. It only raises the ceiling once the target is
-//! *complete*: reachable, and with enough healthy instances to take lookups back.
+//! *ceiling*, a limit on the target's lookups. The target is *complete* once it is reachable, and has enough
+//! healthy instances to take all lookups back.
 
 use answers::forecast::PendingReturn;
 use api::failover_policy::{FailoverMode, FailoverPolicy, InstanceCount, MinHealthy};
@@ -16,8 +16,9 @@ use crate::failover::{
         Decision,
         candidate::Candidate,
         ceiling::{Evidence, TargetStatus, ceilings},
+        shares::percent,
     },
-    facts::{size, view::FederationView},
+    facts::view::FederationView,
     returns::progress::{hold_down, needs_permission},
 };
 
@@ -40,15 +41,16 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
     let lacks_evidence = status.evidence == Evidence::Awaited
         || (status.evidence == Evidence::Missing && complete.is_empty());
 
+    let is_at_limit = present.instances <= present.stored;
+
     let mut needs_operator = false;
     let text = if lacks_evidence {
         format!("lookups move back when the instances in {dc} are confirmed")
     } else if !status.reachable {
         format!("lookups move back when {dc} is reachable")
-    } else if complete.is_empty() {
+    } else if !status.has_recovered(policy) || (complete.is_empty() && is_at_limit) {
         let Candidate { size, is_declared, .. } = candidates[at];
-        let instances =
-            if is_declared { status.normal } else { size::normal(size, policy).instances };
+        let instances = if is_declared { status.normal } else { size.instances };
         shortage(policy, dc, status, instances as usize)
     } else if status.is_blocked {
         format!("lookups move back when the path checks to {dc} pass")
@@ -56,12 +58,7 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
         format!("lookups move back when the errors in {dc} end")
     } else if present.degraded <= present.stored {
         format!("lookups move back when {dc} is healthy")
-    } else if present.instances <= present.stored && status.earlier > status.normal {
-        format!(
-            "more lookups move back as {dc} nears its earlier size of {}, or after ten minutes",
-            status.earlier
-        )
-    } else if present.instances <= present.stored {
+    } else if is_at_limit {
         format!("lookups move back when {dc} has more healthy instances")
     } else if needs_permission(policy, stored) {
         needs_operator = true;
@@ -73,7 +70,8 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Option<Pen
             "lookups move back when an operator runs causeway failover return".to_owned()
         }
     } else {
-        delay(policy, status, stored)
+        let part = decision.parts.iter().find(|part| part.target == at);
+        delay(policy, status, stored, part.map_or(0, |part| percent(part.share)))
     };
 
     Some(PendingReturn {
@@ -97,7 +95,7 @@ fn shortage(
     let (instances, weight) = match policy.min_healthy {
         _ if policy.mode == FailoverMode::Spill => (1, 0),
         MinHealthy::Instances(instances) => (u64::from(instances), 0),
-        MinHealthy::Percent(percent) => (1, part(status.normal, percent)),
+        MinHealthy::Percent(percent) => (1, part(status.counted, percent)),
     };
     let weight = weight.max(part(status.normal, policy.return_healthy.0));
 
@@ -119,11 +117,17 @@ fn shortage(
 }
 
 /// Describes what still delays the return to a target that has recovered: a drain, the steps or the hold-down time.
-fn delay(policy: &FailoverPolicy, status: &TargetStatus, stored: &StoredCeiling) -> String {
+/// `share` is the percentage of the lookups that it gets.
+fn delay(
+    policy: &FailoverPolicy,
+    status: &TargetStatus,
+    stored: &StoredCeiling,
+    share: u8,
+) -> String {
     if stored.phase == ReturnPhase::Rising && status.drained == 100 {
         "lookups move back when the drain ends".to_owned()
     } else if stored.phase == ReturnPhase::Rising {
-        format!("{} % of the lookups have moved back", stored.percent.max(status.floor))
+        format!("{} % of the lookups have moved back", stored.percent.max(share))
     } else if stored.relapses > 0 {
         let time = duration::format(hold_down(policy, stored));
         format!(
@@ -157,8 +161,7 @@ mod tests {
             federation.register(2, "web", "v1", 2, 0);
             let ceilings =
                 vec![StoredCeiling { target: "web in dc1".into(), phase, ..Default::default() }];
-            let failover =
-                ServiceFailover { ceilings, target: "web in dc2".into(), ..Default::default() };
+            let failover = ServiceFailover { ceilings, ..Default::default() };
             federation.store_failover(1, "web", failover);
 
             let answer = json!(forecast(&federation.views()[0], None, &[], &[]).unwrap());

@@ -3,19 +3,20 @@
 //! | the target | cause |
 //! | --- | --- |
 //! | is intact, but smaller than `min_healthy` | policy |
-//! | has instances that are starting, were replaced, or were deregistered while passing | deployment |
+//! | has instances that are starting, or were deregistered | deployment |
 //! | misses at most half of its instances, for less than [`crate::failover::facts::counts::RESTART_TIME`] | restart |
 //! | misses more instances, or misses them for longer | failure |
-//! | has instances that do not pass [`START_TIME`] after the last registration, and that no newer one has replaced | failure |
+//! | has instances that do not pass [`START_TIME`] after the last registration | failure |
 //!
-//! [`crate::failover::facts::size`] defines which instances are missing. The times come from what this server has seen, so a
-//! server that has just started takes a restart for a failure.
+//! An instance is missing if it has started and does not pass now, even if it is spare ([`crate::failover::facts::size`]). A
+//! deregistered one is only missing from a declared size, or from a target that has failed. The times come from what this server has
+//! seen, so a server that has just started takes a restart for a failure.
 
 use std::{cmp::Reverse, time::Duration};
 
 use answers::forecast::{FailingCheck, Shortage, ShortageCause};
-use api::catalog::{CONSUL_SERVICE, CheckStatus, Text, fold};
-use state::catalog::{Catalog, CatalogHost, CatalogInstance};
+use api::catalog::{CONSUL_SERVICE, CheckStatus, fold};
+use state::failovers::CeilingCause;
 
 use super::DatacenterForecast;
 use crate::failover::{
@@ -24,7 +25,7 @@ use crate::failover::{
         candidate::Candidate,
         ceiling::{Ceiling, Evidence},
     },
-    facts::{target::FailoverTarget, view::FederationView},
+    facts::{size, target::FailoverTarget, view::FederationView},
 };
 
 /// How long new instances may take until they pass for the first time.
@@ -48,7 +49,7 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Vec<Shorta
         let missing = count_missing(candidate).saturating_sub(unconfirmed);
         let is_limited = status.normal > 0
             && (Ceiling::of(policy, status).instances < 1.0 || !status.is_complete(policy));
-        let is_changing = count.healthy_weight < status.demand();
+        let is_changing = count.healthy_weight < status.normal;
 
         let cause = if missing > 0 {
             ShortageCause::Failure
@@ -72,11 +73,18 @@ pub(super) fn describe(view: &FederationView, decision: &Decision) -> Vec<Shorta
     decision.candidates.iter().filter_map(of_target).collect()
 }
 
-fn count_missing(Candidate { status, size, is_declared, .. }: &Candidate) -> usize {
+fn count_missing(Candidate { status, size, is_declared, stored, .. }: &Candidate) -> usize {
     let count = status.count;
-    let mean_weight = (count.total_weight / count.total.max(1) as u64).max(1);
-    let below_normal = status.normal.saturating_sub(count.healthy_weight).div_ceil(mean_weight);
-    (if *is_declared { below_normal } else { size.failed + size.lost.instances }) as usize
+    let has_failed = stored.as_ref().is_some_and(|stored| stored.cause == CeilingCause::Failure);
+    let below_size = if *is_declared {
+        let mean_weight = (count.total_weight / count.total.max(1) as u64).max(1);
+        status.normal.saturating_sub(count.healthy_weight).div_ceil(mean_weight)
+    } else if has_failed || count.healthy == 0 {
+        size::missing(*size, count)
+    } else {
+        0
+    };
+    count.failed().max(below_size as usize)
 }
 
 /// Corrects the causes by how long the shortages have lasted at `now`, the time since the start of the server.
@@ -85,54 +93,25 @@ pub(crate) fn apply_history(
     view: &FederationView,
     now: Duration,
 ) {
-    for (shortage, is_declared) in shortages(forecast) {
+    for shortage in shortages(forecast) {
         let dc = &shortage.datacenter;
         let service = fold(&shortage.service);
         let Some(entry) = view.counts().get(dc, &service) else { continue };
         let whole = FailoverTarget::local(service.clone());
 
         if shortage.missing == 0 {
-            // Without a stored size, a server forgets in a restart which instances have passed.
-            let has_size =
-                view.sizes(&service).is_some_and(|sizes| sizes.get(&whole.name(dc)).is_some());
-            let is_unexplained = !has_size || shortage.passing == 0;
-            if now < entry.registered_at + START_TIME {
-                continue;
-            }
-            shortage.missing = match view.state(dc) {
-                _ if is_unexplained && shortage.unhealthy > shortage.passing => shortage.unhealthy,
-                Some(state) => count_unreplaced(state.catalog(), &service).min(shortage.unhealthy),
-                None => 0,
-            };
-            if shortage.missing > 0 {
+            if shortage.unhealthy > 0 && now >= entry.registered_at + START_TIME {
+                shortage.missing = shortage.unhealthy;
                 shortage.cause = ShortageCause::Failure;
             }
         } else if shortage.missing <= shortage.passing {
             // The history is that of the whole service, and the entry may be a moment older than the catalog.
             let count = view.count(dc, &whole.count_lookup(None)).unwrap_or(entry.count);
-            // Instances that left while passing are only missing from a declared size. Elsewhere, they would make an
-            // old failure look new.
-            let mut levels = entry
-                .recent_levels(now)
-                .map(|level| if is_declared { level.healthy } else { level.remaining });
-            if levels.any(|level| level >= count.healthy + shortage.missing) {
+            if entry.may_be_restarting(count.healthy + shortage.missing, now) {
                 shortage.cause = ShortageCause::Restart;
             }
         }
     }
-}
-
-/// Counts the instances that do not pass, and that are no older than every passing one. They have never started, or were
-/// restored from a backup, which gives all instances the same age.
-fn count_unreplaced(catalog: &Catalog, service: &Text) -> usize {
-    let with_health = |(host, instance): (&CatalogHost, &CatalogInstance)| {
-        let mut checks = host.own_checks().chain(host.checks_of(instance));
-        let passes = checks.all(|check| check.value.status == CheckStatus::Passing);
-        (instance.service().create_index, passes)
-    };
-    let instances = || catalog.instances(service).map(with_health);
-    let newest_passing = instances().filter(|(_, passes)| *passes).map(|(index, _)| index).max();
-    instances().filter(|(index, passes)| !passes && Some(*index) >= newest_passing).count()
 }
 
 /// Adds failing checks to the failures in the callers' own datacenter.
@@ -140,11 +119,13 @@ pub(crate) fn name_checks(forecast: &mut DatacenterForecast, view: &FederationVi
     let is_local_failure = |shortage: &&mut Shortage| {
         shortage.cause == ShortageCause::Failure && shortage.datacenter == *view.home()
     };
-    for shortage in shortages(forecast).map(|(shortage, _)| shortage).filter(is_local_failure) {
+    for shortage in shortages(forecast).filter(is_local_failure) {
         let mut failing = Vec::new();
         for (host, instance) in view.rules().catalog().instances(&shortage.service) {
             let mut checks = host.own_checks().chain(host.checks_of(instance));
             let check = checks.find(|check| check.value.status != CheckStatus::Passing);
+            let check =
+                check.filter(|check| !check.is_starting || shortage.missing >= shortage.unhealthy);
             let node = &host.node().value.name;
             failing.extend(check.map(|check| (Reverse(check.modify_index), node, &check.value.id)));
         }
@@ -158,18 +139,9 @@ pub(crate) fn name_checks(forecast: &mut DatacenterForecast, view: &FederationVi
     }
 }
 
-/// Returns all shortages, each with whether the policy declares the size of its target.
-fn shortages(forecast: &mut DatacenterForecast) -> impl Iterator<Item = (&mut Shortage, bool)> {
+fn shortages(forecast: &mut DatacenterForecast) -> impl Iterator<Item = &mut Shortage> {
     let all = forecast.services.iter_mut().chain(&mut forecast.lookups);
-    all.flat_map(|lookup| {
-        let sizes = &lookup.answers.sizes;
-        lookup.answers.shortages.iter_mut().map(move |shortage| {
-            let target = (&shortage.datacenter, &shortage.service);
-            let is_declared =
-                sizes.iter().any(|it| it.declared && (&it.datacenter, &it.service) == target);
-            (shortage, is_declared)
-        })
-    })
+    all.flat_map(|lookup| &mut lookup.answers.shortages)
 }
 
 #[cfg(test)]
@@ -276,6 +248,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_deployment_does_not_turn_a_lasting_failure_into_a_restart() {
+        let mut server = Server::with(4, 0).await;
+        server.set(3, 1, Duration::ZERO).await;
+        server.federation.register(1, "web", "b", 3, 0);
+        server.writer.update(&server.federation.views()[0], RESTART_TIME).await;
+        server.deregister(0, RESTART_TIME).await;
+        assert_eq!(server.cause(RESTART_TIME), Some(ShortageCause::Failure));
+    }
+
+    #[tokio::test]
     async fn a_deregistered_instance_of_a_declared_size_may_be_restarting() {
         let mut server = Server::with(3, 0).await;
         let failover = json!({ "*": { "Datacenters": ["dc2"], "NormalSize": { "dc1": 3 } } });
@@ -299,11 +281,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_old_instance_that_newer_ones_have_replaced_is_no_failure() {
-        let mut server = Server::with(0, 1).await;
-        server.federation.register(1, "web", "b", 2, 0);
-        server.writer.update(&server.federation.views()[0], Duration::ZERO).await;
-        assert_eq!(server.cause(START_TIME), Some(ShortageCause::Deployment));
+    async fn failed_instances_are_missing_even_if_new_ones_have_replaced_them() {
+        let mut server = Server::with(4, 0).await;
+        server.federation.register(1, "web", "b", 4, 0);
+        server.writer.update(&server.federation.views()[0], SECOND).await;
+        server.set(0, 4, SECOND).await;
+        assert_eq!(server.cause(SECOND), Some(ShortageCause::Restart));
+        assert_eq!(server.cause(SECOND + RESTART_TIME), Some(ShortageCause::Failure));
     }
 
     #[tokio::test]

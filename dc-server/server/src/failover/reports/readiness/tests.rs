@@ -1,6 +1,6 @@
 //! Which findings forbid the loss of a datacenter, and which a drain.
 
-use api::failover_policy::FailoverMode;
+use api::failover_policy::{FailoverMode, MinHealthy};
 use serde_json::json;
 
 use super::*;
@@ -166,6 +166,8 @@ fn missing_data_means_that_the_answer_is_unknown() {
 fn only_datacenters_that_get_the_load_count_as_capacity() {
     let mut federation = Federation::new([1, 10, 10]);
     federation.measured = Some(40);
+    assert_eq!(federation.readiness().0, Readiness::Yes, "the lookups overflow to dc3");
+    federation.federation.policy.as_mut().unwrap().min_healthy = MinHealthy::Instances(1);
     let text = "uses 40 % of its capacity; dc1 would use 440 %".to_owned();
     assert_eq!(federation.readiness(), (Readiness::No, text));
     federation.federation.policy.as_mut().unwrap().mode = FailoverMode::ByCapacity;
@@ -175,6 +177,7 @@ fn only_datacenters_that_get_the_load_count_as_capacity() {
 #[test]
 fn a_measured_receiver_does_not_hide_a_small_one_without_measurements() {
     let mut federation = Federation::new([1, 10, 100]);
+    federation.federation.policy.as_mut().unwrap().min_healthy = MinHealthy::Instances(1);
     let weights = [(dc(1), 25), (dc(2), 50), (dc(3), 25)].into();
     federation.federation.policy.as_mut().unwrap().mode = FailoverMode::Weights(weights);
     federation.measured = Some(40);
@@ -241,6 +244,7 @@ fn a_witness_beside_another_datacenter_hides_no_service() {
 #[test]
 fn only_the_increase_of_a_share_is_load_that_moves() {
     let mut federation = Federation::new([10, 10, 1000]);
+    federation.federation.policy.as_mut().unwrap().min_healthy = MinHealthy::Instances(1);
     let weights = [(dc(2), 50), (dc(3), 50)].into();
     federation.federation.policy.as_mut().unwrap().mode = FailoverMode::Weights(weights);
     federation.measured = Some(40);

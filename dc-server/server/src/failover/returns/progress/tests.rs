@@ -1,16 +1,13 @@
 //! How ceilings fall and rise, at given times.
 
-use api::failover_policy::FailoverMode;
+use api::failover_policy::{FailoverMode, MinHealthy};
 use proptest::prelude::*;
 
 use super::*;
 use crate::failover::{
-    decision::{
-        comparison::Comparison,
-        shares::{
-            percent,
-            tests::{any_damage, any_federation, sized},
-        },
+    decision::shares::{
+        percent,
+        tests::{any_damage, any_federation, sized},
     },
     fixture::{candidate, dc},
 };
@@ -51,19 +48,9 @@ impl Timeline {
         let with_record = |(number, status): (usize, &TargetStatus)| {
             let plain = candidate(number, *status);
             let stored = self.stored.iter().find(|it| it.target == plain.name).cloned();
-            let normal = stored.as_ref().map_or(status.normal, |stored| stored.normal);
-            let status = TargetStatus { normal, ..status.with_stored(stored.as_ref()) };
-            Candidate { status, stored, ..plain }
+            Candidate { status: status.with_stored(stored.as_ref()), stored, ..plain }
         };
-        let mut candidates = Vec::from_iter((1..).zip(&self.statuses).map(with_record));
-        let mut statuses = Vec::from_iter(candidates.iter().map(|it| it.status));
-        self.comparison().set_floors(&mut statuses);
-        candidates.iter_mut().zip(statuses).for_each(|(it, status)| it.status = status);
-        candidates
-    }
-
-    fn comparison(&self) -> Comparison<'_> {
-        Comparison { policy: &self.policy, listed_after: Some(0) }
+        (1..).zip(&self.statuses).map(with_record).collect()
     }
 
     /// Decides again, after the leader has learned that dc2 waits for an operator too.
@@ -74,13 +61,24 @@ impl Timeline {
     }
 
     fn permit(&mut self) {
-        self.stored = self.candidates().iter().filter_map(permit_return).collect();
+        self.stored = self.stored.iter().map(permit_return).collect();
     }
 }
 
 #[test]
-fn lookups_return_in_steps_when_most_instances_are_back() {
+fn lookups_return_in_steps_as_far_as_instances_are_back() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
+    assert_eq!(timeline.at(0, [0, 30]), [0, 100]);
+    assert_eq!(timeline.at(100, [6, 30]), [0, 100]);
+    assert_eq!([130, 133, 136, 200].map(|now| timeline.at(now, [6, 30])[0]), [10, 20, 25, 25]);
+    assert_eq!([201, 230, 231, 260].map(|now| timeline.at(now, [24, 30])[0]), [25, 25, 35, 100]);
+    assert_eq!(timeline.stored, []);
+}
+
+#[test]
+fn without_overflow_lookups_only_return_when_most_instances_are_back() {
+    let min_healthy = MinHealthy::Instances(1);
+    let mut timeline = Timeline::new(FailoverPolicy { min_healthy, ..FailoverPolicy::default() });
     assert_eq!(timeline.at(0, [30, 30]), [100, 0]);
     assert_eq!(timeline.at(1, [0, 30]), [0, 100]);
     assert_eq!(timeline.at(100, [1, 30]), [0, 100], "1 of 30 is not enough");
@@ -119,7 +117,7 @@ fn a_weighted_target_returns_by_the_same_rules() {
 
 #[test]
 fn with_spill_lookups_return_to_a_target_that_is_always_below_the_minimum() {
-    let min_healthy = api::failover_policy::MinHealthy::Instances(4);
+    let min_healthy = MinHealthy::Instances(4);
     let mut timeline = Timeline::new(FailoverPolicy {
         mode: FailoverMode::Spill,
         min_healthy,
@@ -153,10 +151,10 @@ fn a_failure_during_the_return_is_a_relapse() {
     timeline.at(0, [0, 30]);
     timeline.at(10, [30, 30]);
     assert_eq!(timeline.at(55, [30, 30]), [60, 40]);
-    assert_eq!(timeline.at(56, [6, 30]), [25, 75]);
+    assert_eq!(timeline.at(56, [0, 30]), [0, 100]);
     timeline.at(57, [30, 30]);
-    assert_eq!(timeline.at(116, [30, 30]), [25, 75]);
-    assert_eq!(timeline.at(117, [30, 30]), [35, 65]);
+    assert_eq!(timeline.at(116, [30, 30]), [0, 100]);
+    assert_eq!(timeline.at(117, [30, 30]), [10, 90]);
 }
 
 #[test]
@@ -252,27 +250,23 @@ fn two_partial_moves_that_wait_for_an_operator_do_not_cross() {
 fn a_return_does_not_wait_for_more_instances_while_a_small_substitute_is_overloaded() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
     let mut at = |now, healthy| timeline.advance(now, &[sized(healthy, 30, 1), sized(5, 5, 1)])[0];
-    assert_eq!([at(0, 0), at(100, 2), at(200, 2)], [0, 33, 33], "both have a load of 5");
-    assert_eq!([at(200, 21), at(300, 21)], [95, 95], "both have a load of 1.35");
-    assert_eq!([at(300, 24), at(340, 24), at(360, 24)], [84, 84, 100]);
+    assert_eq!([at(0, 0), at(100, 2)], [0, 33], "both have a load of 5");
+    assert_eq!([at(101, 21), at(300, 21)], [83, 88]);
 }
 
 #[test]
 fn lookups_return_at_once_when_their_substitute_collapses() {
-    // Only a complete target keeps them when the substitute has recovered.
-    for (healthy, afterwards) in [(21, [0, 100]), (30, [100, 0])] {
-        let mut timeline = Timeline::new(FailoverPolicy::default());
-        timeline.at(0, [0, 30]);
-        assert_eq!(timeline.at(1, [healthy, 30]), [0, 100]);
-        assert_eq!(timeline.at(2, [healthy, 3]), [100, 0]);
-        assert_eq!(timeline.at(3, [healthy, 30]), afterwards);
-    }
+    let mut timeline = Timeline::new(FailoverPolicy::default());
+    timeline.at(0, [0, 30]);
+    assert_eq!(timeline.at(1, [30, 30]), [0, 100]);
+    assert_eq!(timeline.at(2, [30, 3]), [100, 0]);
+    assert_eq!(timeline.at(3, [30, 30]), [100, 0]);
 }
 
 #[test]
 fn a_first_deployment_needs_no_operator_and_is_no_failover() {
     let mut timeline = Timeline::manual();
-    let starting = TargetStatus { has_failed: false, ..sized(0, 30, 1) };
+    let starting = TargetStatus { has_failures: false, normal: 0, counted: 0, ..sized(0, 30, 1) };
     assert_eq!(timeline.advance(0, &[starting, sized(30, 30, 1)]), [0, 100]);
     assert_eq!(timeline.at(1, [30, 30]), [0, 100]);
     assert_eq!(timeline.stored[0].cause, CeilingCause::Deployment);
@@ -280,17 +274,15 @@ fn a_first_deployment_needs_no_operator_and_is_no_failover() {
 }
 
 #[test]
-fn a_permitted_return_accepts_a_smaller_or_removed_service() {
-    for (size, expected) in [(5, [100, 0]), (0, [0, 100])] {
-        let mut timeline = Timeline::new(FailoverPolicy::default());
-        timeline.at(0, [0, 30]);
-        let smaller = [sized(size, size, 1), sized(30, 30, 1)];
-        assert_eq!(timeline.advance(100, &smaller), [0, 100]);
-        timeline.permit();
-        timeline.advance(101, &smaller);
-        assert_eq!(timeline.advance(200, &smaller), expected);
-        assert_eq!(timeline.stored, []);
-    }
+fn a_wait_for_an_operator_outlasts_the_instances_of_the_requested_target() {
+    let mut timeline = Timeline::manual();
+    timeline.at(0, [0, 30]);
+    timeline.advance(1, &[sized(0, 0, 1), sized(30, 30, 1)]);
+    assert_eq!(timeline.at(1000, [30, 30]), [0, 100]);
+
+    timeline.permit();
+    timeline.advance(1001, &[sized(0, 0, 1), sized(30, 30, 1)]);
+    assert_eq!(timeline.stored, [], "the service was removed here");
 }
 
 #[test]
@@ -307,16 +299,16 @@ fn without_a_pause_all_lookups_return_after_the_hold_down_time() {
 fn a_second_failure_does_not_lead_to_the_few_instances_that_are_back() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
     assert_eq!(timeline.at(0, [0, 30, 30]), [0, 100, 0]);
-    assert_eq!(timeline.at(2, [1, 0, 30]), [4, 0, 96], "all instances have the same load");
+    assert_eq!(timeline.at(2, [1, 0, 30]), [8, 0, 92]);
     assert_eq!(timeline.at(3, [1, 0, 0]), [100, 0, 0]);
     timeline.at(4, [1, 0, 30]);
-    assert_eq!(timeline.at(100, [1, 0, 30]), [4, 0, 96]);
+    assert_eq!(timeline.at(100, [1, 0, 30]), [8, 0, 92]);
 }
 
 #[test]
 fn only_ceilings_that_move_lookups_are_stored() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
-    for statuses in [[30, 0], [1, 30], [0, 0]].map(|all| all.map(|it| sized(it, 30, 1))) {
+    for statuses in [[30, 0], [15, 30], [0, 0]].map(|all| all.map(|it| sized(it, 30, 1))) {
         timeline.advance(0, &statuses);
         assert_eq!(timeline.stored, [], "{statuses:?}");
     }
@@ -346,7 +338,7 @@ fn a_return_goes_on_while_its_datacenter_is_not_the_nearest() {
 }
 
 #[test]
-fn instances_that_are_stopped_during_a_drain_must_be_back_first() {
+fn instances_that_are_stopped_during_a_drain_limit_its_return() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
     let mut at = |now, healthy, drained| {
         let preferred = TargetStatus { drained, ..sized(healthy, 30, 1) };
@@ -354,8 +346,8 @@ fn instances_that_are_stopped_during_a_drain_must_be_back_first() {
     };
     assert_eq!(at(0, 30, 100), (0, 0), "the drain alone moves the lookups");
     assert_eq!(at(1, 3, 100), (0, 1));
-    assert_eq!(at(100, 3, 0), (0, 1));
-    assert_eq!(at(200, 30, 0), (0, 1));
+    assert_eq!(at(100, 3, 0), (12, 1));
+    assert_eq!(at(200, 30, 0), (13, 1));
     assert_eq!(at(260, 30, 0), (100, 0));
 }
 
@@ -364,7 +356,7 @@ fn stopping_a_drained_substitute_does_not_shorten_the_hold_down() {
     let mut timeline = Timeline::new(FailoverPolicy::default());
     let mut at = |now, own, substitute, drained| {
         let substitute = TargetStatus { drained, ..sized(substitute, 30, 1) };
-        timeline.advance(now, &[sized(own, 30, 1), substitute, sized(30, 30, 1)])
+        timeline.advance(now, &[sized(own, 30, 1), substitute, sized(60, 60, 1)])
     };
     assert_eq!(at(0, 0, 30, 0), [0, 100, 0]);
     assert_eq!(at(1, 30, 30, 100), [0, 0, 100]);

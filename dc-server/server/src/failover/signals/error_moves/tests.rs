@@ -9,7 +9,10 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::*;
 use crate::failover::{
-    decision::shares::tests::{sized, target},
+    decision::shares::{
+        percent,
+        tests::{sized, target},
+    },
     fixture::dc,
     signals::{error_table::ErrorTable, evidence::Reporter, observer_series::SILENCE_MAX},
 };
@@ -318,7 +321,10 @@ fn false_errors_at_the_receiver_do_not_stop_a_move() {
 fn a_small_substitute_only_gets_what_it_can_carry() {
     let mut run = Loop { statuses: [target(10), sized(2, 2, 1)], ..Loop::new(0) };
     run.run(20, DC1_FAILS);
-    assert_eq!(divide(&run.policy, &run.statuses), [0.75, 0.25]);
+    assert_eq!(
+        Vec::from_iter(divide(&run.policy, &run.statuses).into_iter().map(percent)),
+        [75, 25]
+    );
     assert_eq!(run.note, Some(MoveNote::AtCapacity));
     let mut alone = Loop { statuses: [target(10), target(0)], ..Loop::new(0) };
     alone.run(20, DC1_FAILS);

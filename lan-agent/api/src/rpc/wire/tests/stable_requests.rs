@@ -137,6 +137,7 @@ fn feed_encoding_is_stable() {
         kv_index: 8,
         kv_reaped: 3,
         gateways: None,
+        failovers: None,
     };
     let feed =
         RpcRequest { max_stale: Some(Duration::from_secs(2)), ..request(Operation::Feed(feed)) };

@@ -29,6 +29,7 @@ use answers::forecast::{AnsweringInstances, Reason};
 use api::{
     catalog::CheckStatus, failover_policy::FailoverPolicy, prepared_query::QuerySpec, rpc::RpcError,
 };
+use topology::Datacenter;
 
 use self::{
     candidate::{Candidate, Targets},
@@ -299,7 +300,7 @@ fn evaluate(
     let with_warnings = (subject.accepts_warnings() && !is_standby)
         .then(|| candidates.iter().map(Candidate::status_with_warnings).collect());
     let mut outcome = Outcome::of(policy, &statuses, with_warnings);
-    let reason = reason(targets, &candidates, &outcome);
+    let reason = reason(targets, subject, &candidates, &outcome);
 
     if is_standby {
         outcome
@@ -312,21 +313,31 @@ fn evaluate(
     Ok((candidates, outcome, reason))
 }
 
+/// Returns a datacenter that may have instances for a lookup, but of which this server has no mirror yet.
+pub(super) fn missing_mirror(
+    view: &FederationView,
+    subject: &FailoverSubject,
+    candidates: &[Candidate],
+) -> Option<Datacenter> {
+    let reachable = candidates.iter().filter(|candidate| candidate.status.reachable);
+    let mut datacenters = reachable.map(|candidate| candidate.target.datacenter(view));
+    let met = datacenters.find(|dc| view.state(dc).is_none()).cloned();
+    met.or_else(|| view.unmet_datacenter(&subject.as_service()?.name))
+}
+
 /// Returns the one reason that best explains an outcome. Reasons why lookups cannot move come first, then
 /// a drain, then the ceiling of the most preferred target that has lost lookups.
 fn reason(
     Targets { view, plan: FailoverPlan { policy, .. }, .. }: &Targets<'_>,
+    subject: &FailoverSubject,
     candidates: &[Candidate],
     Outcome { parts, limited, with_warnings, relieves_others, .. }: &Outcome,
 ) -> Reason {
     let answering = || parts.iter().map(|part| candidates[part.target].status);
-    let lacks_mirror = |candidate: &Candidate| {
-        candidate.status.reachable && view.state(candidate.target.datacenter(view)).is_none()
-    };
     // A wait must not give way to a substitute that this server only does not know yet.
     let is_unfounded =
         |status: TargetStatus| status.count.available == 0 || status.stored == Some(0);
-    if answering().all(is_unfounded) && candidates.iter().any(lacks_mirror) {
+    if answering().all(is_unfounded) && missing_mirror(view, subject, candidates).is_some() {
         return Reason::NoMirror;
     }
 

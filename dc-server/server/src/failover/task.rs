@@ -220,12 +220,14 @@ impl FailoverRecorder {
             limits,
             outages,
             awaited_earlier_waits: view.awaits_earlier_waits(),
+            knows_federation: self.failover.knows_federation(),
         });
         let observed = view.clone().with_observations(observations.clone());
         let has_new_drains = observations.drains != before.drains;
         let wakes_lookups = !limited.is_empty()
             || observations.outages.changes_decisions(&before.outages)
-            || observations.awaited_earlier_waits != before.awaited_earlier_waits;
+            || observations.awaited_earlier_waits != before.awaited_earlier_waits
+            || observations.knows_federation != before.knows_federation;
         changed.extend(limited);
 
         self.failover.observations.store(observations);

@@ -22,7 +22,7 @@ use topology::Datacenter;
 use crate::{
     failover::{
         Failover,
-        decision::{Decision, decide},
+        decision::{Decision, decide, missing_mirror},
         facts::{states::RequestStates, subject::FailoverSubject, view::FederationView},
     },
     query::{self, StateVersion},
@@ -160,8 +160,13 @@ impl Failover {
         let rules = RulesVersion { drains: view.drain_effect(), ..rules };
         let Some(decision) = decide(&view, &key.subject)? else { return Ok(None) };
 
-        let cached =
-            Arc::new(self.decisions.with_versions(&view, decision, rules, before.as_deref()));
+        let cached = Arc::new(self.decisions.with_versions(
+            &view,
+            &key.subject,
+            decision,
+            rules,
+            before.as_deref(),
+        ));
         self.decisions.insert(&view, key.clone(), cached.clone());
         Ok(Some(cached))
     }
@@ -252,6 +257,7 @@ impl Decisions {
     fn with_versions(
         &self,
         view: &FederationView,
+        subject: &FailoverSubject,
         decision: Decision,
         rules: RulesVersion,
         before: Option<&CachedDecision>,
@@ -282,12 +288,10 @@ impl Decisions {
             _ => next_index(sum, fingerprint(&decision, &rules), before.map(|known| known.index)),
         };
 
-        let reachable = decision.candidates.iter().filter(|candidate| candidate.status.reachable);
-        let missing = reachable
-            .map(|candidate| candidate.target.datacenter(view))
-            .find(|dc| view.state(dc).is_none());
+        let missing = (decision.reason == Reason::NoMirror)
+            .then(|| missing_mirror(view, subject, &decision.candidates));
         CachedDecision {
-            missing_mirror: missing.filter(|_| decision.reason == Reason::NoMirror).cloned(),
+            missing_mirror: missing.flatten(),
             caller: view.home().clone(),
             decision,
             index,
@@ -365,7 +369,13 @@ mod tests {
         before: Option<&CachedDecision>,
     ) -> CachedDecision {
         let decision = decide(view, &FailoverSubject::service(&"web".into())).unwrap().unwrap();
-        decisions.with_versions(view, decision, RulesVersion::default(), before)
+        decisions.with_versions(
+            view,
+            &FailoverSubject::service(&"web".into()),
+            decision,
+            RulesVersion::default(),
+            before,
+        )
     }
 
     #[test]
@@ -382,8 +392,15 @@ mod tests {
             subject: FailoverSubject::service(&name.into()),
         };
         let cached = |view: &FederationView, name: &str| {
-            let decision = decide(view, &key(name).subject).unwrap().unwrap();
-            Arc::new(decisions.with_versions(view, decision, RulesVersion::default(), None))
+            let subject = key(name).subject;
+            let decision = decide(view, &subject).unwrap().unwrap();
+            Arc::new(decisions.with_versions(
+                view,
+                &subject,
+                decision,
+                RulesVersion::default(),
+                None,
+            ))
         };
         let former = cached(&earlier.views()[0], "former");
         decisions.insert(&view, key("web"), cached(&view, "web"));

@@ -14,14 +14,17 @@ use state::{
     WriteOp,
     failovers::{ServiceFailover, StoredCeiling},
     rebuild::{GlobalRecords, RebuildStep},
-    sizes::{InstanceFilter, LookupScope, ServiceSizes},
+    sizes::{InstanceFilter, LookupScope, ServiceSizes, TargetSize},
 };
 use topology::Datacenter;
 use wan_federation::{DatacenterHealth, health::Degradation};
 
 use super::*;
 use crate::failover::{
-    facts::{subject::ServiceSubject, view::DatacenterView},
+    facts::{
+        subject::ServiceSubject,
+        view::{DatacenterView, Observations},
+    },
     fixture::{TestFederation, dc, tagged},
 };
 
@@ -181,13 +184,22 @@ fn a_new_selection_waits_with_the_tag_that_has_all_its_instances() {
 }
 
 #[test]
-fn a_wait_does_not_give_way_while_a_mirror_is_missing() {
+fn a_wait_does_not_give_way_while_a_mirror_or_its_datacenter_is_not_known_yet() {
     let mut federation = federation("web", &[2, 3]);
     federation.store_failover(1, "web", waiting_for("web in dc1"));
+    let size = TargetSize { instances: 3, weight: 3, spare: 0 };
+    let sizes = ServiceSizes { scopes: Vec::new(), targets: vec![("web in dc2".into(), size)] };
+    federation.write(1, &WriteOp::SetSizes { services: vec![("web".into(), sizes)] });
+
     let [local, remote] = federation.views()[0].datacenters().to_vec().try_into().unwrap();
-    let remote = DatacenterView { state: None, ..remote };
-    let view = FederationView::new(dc(1), local.state.unwrap(), Some(Arc::default()), [remote]);
-    assert_eq!(answer(&view, &web()).1, Reason::NoMirror);
+    let lacks_mirror = |remote: Option<DatacenterView>, knows_federation| {
+        let view =
+            FederationView::new(dc(1), local.state.clone().unwrap(), Some(Arc::default()), remote);
+        let observations = Observations { knows_federation, ..Default::default() };
+        answer(&view.with_observations(Arc::new(observations)), &web()).1 == Reason::NoMirror
+    };
+    assert!(lacks_mirror(Some(DatacenterView { state: None, ..remote }), true));
+    assert_eq!([false, true].map(|knows| lacks_mirror(None, knows)), [true, false]);
 }
 
 #[test]

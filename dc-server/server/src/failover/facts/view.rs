@@ -69,6 +69,8 @@ pub struct Observations {
     pub outages: Outages,
     /// [`FederationView::awaits_earlier_waits`] at the last observation, to notice its end.
     pub awaited_earlier_waits: bool,
+    /// Whether this server has run long enough to have met all datacenters.
+    pub knows_federation: bool,
 }
 
 impl Observations {
@@ -224,6 +226,13 @@ impl FederationView {
         self.state(self.home()).and_then(|state| state.rebuild()).is_some_and(|rebuild| {
             rebuild.earlier.is_federated && rebuild.global_records == GlobalRecords::Unknown
         })
+    }
+
+    /// Returns a datacenter in which a service had instances, and which this server may only not have met since its start.
+    pub fn unmet_datacenter(&self, service: &Text) -> Option<Datacenter> {
+        let sizes = self.sizes(service).filter(|_| !self.observations.knows_federation)?;
+        let names = sizes.targets.iter().map(|(name, _)| scope::datacenter_of(name));
+        names.filter_map(|name| name.parse().ok()).find(|dc| self.datacenter(dc).is_none())
     }
 
     /// Returns the datacenter of the callers.

@@ -302,7 +302,13 @@ fn registration() -> Registration {
         definition: "{\"TTL\":1}".into(),
         ..HealthCheck::default()
     };
-    Registration { node, skip_node_update: true, service: Some(service), checks: vec![check] }
+    Registration {
+        node,
+        skip_node_update: true,
+        service: Some(service),
+        checks: vec![check],
+        has_started: false,
+    }
 }
 
 fn deregistration(what: DeregistrationTarget) -> Deregistration {

@@ -151,6 +151,10 @@ pub struct Registration {
     /// Checks of the node or of its services.
     #[serde(rename = "c", default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<HealthCheck>,
+    /// Whether the critical checks have failed, although the catalog may not know their instance: its agent has left and
+    /// come back, or the servers were rebuilt. Otherwise the instance would look as if it were starting.
+    #[serde(rename = "st", default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_started: bool,
 }
 
 impl CatalogNode {

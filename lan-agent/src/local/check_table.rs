@@ -197,6 +197,7 @@ mod tests {
             expires_at: None,
             critical_since: None,
             has_reported: true,
+            has_started: true,
         }
     }
 

@@ -113,6 +113,8 @@ pub struct LocalCheck {
     pub critical_since: Option<Instant>,
     /// Whether the check has had a result.
     pub has_reported: bool,
+    /// Whether the check has been anything but critical, or has a result from before the restart of the agent.
+    pub has_started: bool,
 }
 
 /// A check whose service is not registered.
@@ -379,6 +381,7 @@ impl NodeState {
         };
         let known = self.checks.get(&definition.id);
         let has_reported = known.map_or(last.is_some(), |entry| entry.has_reported);
+        let has_started = known.map_or(last.is_some(), |entry| entry.has_started);
         if let Some(known) = known {
             (check.status, check.output) = (known.check.status, known.check.output.clone());
         } else if let Some(last) = last {
@@ -391,6 +394,7 @@ impl NodeState {
             critical_since: (check.status == CheckStatus::Critical)
                 .then(|| known.and_then(|entry| entry.critical_since).unwrap_or(now)),
             has_reported,
+            has_started: has_started || check.status != CheckStatus::Critical,
             check,
             source,
             expires_at: expires,
@@ -459,6 +463,7 @@ impl NodeState {
                 _ => None,
             };
             entry.expires_at = ttl.map(|ttl| now + ttl);
+            entry.has_started |= status != CheckStatus::Critical;
             let is_first = !std::mem::replace(&mut entry.has_reported, true);
             let changed = entry.update(status, output, delay, now) || is_first;
             if changed {

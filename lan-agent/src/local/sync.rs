@@ -346,8 +346,14 @@ fn registration(
         checks: checks.clone(),
         removed: None,
     };
+    let has_failed = |check: &HealthCheck| {
+        check.status == CheckStatus::Critical
+            && state.check(&check.id).is_some_and(|local| local.has_started)
+    };
+    let has_started = service.is_some() && checks.iter().any(has_failed);
+    let node = state.node.clone();
     let registration =
-        Registration { node: state.node.clone(), skip_node_update: !updates_node, service, checks };
+        Registration { node, skip_node_update: !updates_node, service, checks, has_started };
     CatalogChange {
         operation: Operation::Write(RecordWrite::Register(Arc::new(registration))),
         token: token.clone(),

@@ -167,7 +167,13 @@ fn registration(
         ..CatalogNode::default()
     };
     let checks = vec![health];
-    WriteOp::Register(Arc::new(Registration { node, skip_node_update: true, service, checks }))
+    WriteOp::Register(Arc::new(Registration {
+        node,
+        skip_node_update: true,
+        service,
+        checks,
+        has_started: false,
+    }))
 }
 
 fn health(status: CheckStatus, output: &str) -> HealthCheck {

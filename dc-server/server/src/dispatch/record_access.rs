@@ -219,13 +219,13 @@ fn registration(record: &CatalogRecord) -> Registration {
             node: on(&node),
             skip_node_update: true,
             service: Some(service),
-            checks: Vec::new(),
+            ..Registration::default()
         },
         CatalogRecord::Check(node, check) => Registration {
             node: on(&node),
             skip_node_update: true,
-            service: None,
             checks: vec![check],
+            ..Registration::default()
         },
     }
 }
@@ -249,7 +249,7 @@ fn check_registration(
     catalog: &Catalog,
     registration: &Registration,
 ) -> Result<(), RpcError> {
-    let Registration { node, skip_node_update, service, checks } = registration;
+    let Registration { node, skip_node_update, service, checks, .. } = registration;
     let host = catalog.host(&node.name);
     if host.is_none_or(|host| !skip_node_update && host.node().value != *node) {
         require_node(authorizer, &node.name)?;

@@ -195,7 +195,7 @@ mod tests {
                 node: api::catalog::CatalogNode { name: "n1".into(), ..Default::default() },
                 service: tag_len.map(service),
                 checks: checks.map(check).collect(),
-                skip_node_update: false,
+                ..Default::default()
             }))
         };
         let mut state = ReplicatedState::default();

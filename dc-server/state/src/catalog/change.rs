@@ -140,6 +140,21 @@ impl Catalog {
         }
     }
 
+    /// Marks those checks of a node as started that `has_started` selects. The same command must have written them.
+    pub(super) fn end_start(
+        &mut self,
+        key: &FoldedKey,
+        has_started: impl Fn(&FoldedKey, &IndexedRecord<HealthCheck>) -> bool,
+    ) {
+        let Some(host) = self.hosts.get(key).cloned() else { return };
+        for (id, check) in &host.checks {
+            if check.is_starting && has_started(id, check) {
+                let started = IndexedRecord { is_starting: false, ..IndexedRecord::clone(check) };
+                self.insert_check_record(key, started);
+            }
+        }
+    }
+
     /// Removes a check, if it exists.
     pub(super) fn remove_check(
         &mut self,

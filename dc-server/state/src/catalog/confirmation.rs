@@ -159,15 +159,9 @@ impl Catalog {
         self.recall_started_checks(&key, host);
     }
 
-    /// Ends the start of the checks of a node that had already started on the same node of another catalog.
+    /// Ends the start of the checks of a node that have already started on the same node of another catalog.
     fn recall_started_checks(&mut self, key: &FoldedKey, other: &CatalogHost) {
-        let Some(host) = self.hosts.get(key).cloned() else { return };
-        for (id, check) in &host.checks {
-            if check.is_starting && other.checks.get(id).is_some_and(|known| !known.is_starting) {
-                let started = IndexedRecord { is_starting: false, ..IndexedRecord::clone(check) };
-                self.insert_check_record(key, started);
-            }
-        }
+        self.end_start(key, |id, _| other.checks.get(id).is_some_and(|known| !known.is_starting));
     }
 }
 

@@ -33,6 +33,10 @@ impl Catalog {
         for check in checks {
             self.put_check(&mut changes, &key, check.clone());
         }
+        if registration.has_started {
+            // Only new checks, because a command that changes no record must not change the catalog.
+            self.end_start(&key, |_, check| check.create_index == index);
+        }
         self.commit_changes(changes, touched);
         Ok(())
     }

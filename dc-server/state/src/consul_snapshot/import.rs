@@ -198,9 +198,9 @@ impl Importer {
         let Registration { node, service, checks, .. } = registration;
         let registration = Registration {
             node,
-            skip_node_update: false,
             service: service.filter(|service| *service.name != *CONSUL_SERVICE),
             checks: checks.into_iter().filter(|it| *it.service_id != *CONSUL_SERVICE).collect(),
+            ..Registration::default()
         };
         let index = value["ModifyIndex"].as_u64().unwrap_or_default();
         let registered =

@@ -67,11 +67,21 @@ fn set(
         CatalogRecord::Node(node) => Registration { node, ..Registration::default() },
         CatalogRecord::Service(node, service) => {
             let service = Some(service);
-            Registration { node: on(&node), skip_node_update: true, service, checks: Vec::new() }
+            Registration {
+                node: on(&node),
+                skip_node_update: true,
+                service,
+                ..Registration::default()
+            }
         }
         CatalogRecord::Check(node, check) => {
             let checks = vec![check];
-            Registration { node: on(&node), skip_node_update: true, service: None, checks }
+            Registration {
+                node: on(&node),
+                skip_node_update: true,
+                checks,
+                ..Registration::default()
+            }
         }
     };
     let needs_node = !matches!(record, CatalogRecord::Node(_));

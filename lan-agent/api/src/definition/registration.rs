@@ -78,7 +78,7 @@ pub(super) fn read(mut fields: RecordFields<'_>) -> Result<(Text, Registration),
         Ok(check)
     });
     let checks = checks.collect::<Result<_, _>>()?;
-    Ok((dc, Registration { node, skip_node_update, service, checks }))
+    Ok((dc, Registration { node, skip_node_update, service, checks, has_started: false }))
 }
 
 /// Parses a deregistration: of a service if it names one, else of a check, else of the node.

@@ -225,6 +225,7 @@ async fn registration_accepts_both_spellings() {
         skip_node_update: true,
         service: Some(service),
         checks: vec![disk, check],
+        has_started: false,
     };
     for body in [
         r#"{"Node":"n1","ID":"0a0a0a0a-0000-4000-8000-000000000000","Address":"10.0.0.1",

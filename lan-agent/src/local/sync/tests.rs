@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use tokio::time::Instant;
 
 use super::*;
-use crate::local::state::DefinitionSource;
+use crate::local::state::{DefinitionSource, SavedResult};
 
 /// The catalog records of one node, with the rules that matter here.
 #[derive(Debug, Default)]
@@ -122,6 +122,26 @@ fn service_and_checks_are_registered_together() {
     assert_eq!(sync(&mut state, &mut servers), 0);
     assert_eq!(servers.checks.len(), 2);
     assert_eq!(&*servers.checks["c1"].service_name, "web");
+}
+
+#[test]
+fn a_critical_instance_has_started_if_it_has_passed_or_ran_before_the_agent() {
+    let has_started = |last: Option<SavedResult>, results: &[CheckStatus]| {
+        let mut state = state(Duration::ZERO);
+        let now = Instant::now();
+        state.register_service(service("a", 1), DefinitionSource::Api);
+        state.register_check(check("up", "a"), DefinitionSource::Api, last, now).unwrap();
+        for status in results {
+            state.report(&"up".into(), *status, "", now).unwrap();
+        }
+        plan(&state, &TokenValues::default()).iter().any(|change| {
+            matches!(&change.operation, Operation::Write(RecordWrite::Register(sent)) if sent.has_started)
+        })
+    };
+    let saved = SavedResult { status: CheckStatus::Critical, output: Text::default() };
+    assert!(!has_started(None, &[CheckStatus::Critical]));
+    assert!(has_started(None, &[CheckStatus::Passing, CheckStatus::Critical]));
+    assert!(has_started(Some(saved), &[]));
 }
 
 /// Returns an agent with the passing instances `a` and `b` and a passing node, all synced.

@@ -68,7 +68,7 @@ fn register(view: &StateView, node: &str, service: &str, port: u16) {
     };
     let service = Some(service);
     let checks = vec![check];
-    let registration = Registration { node, skip_node_update: false, service, checks };
+    let registration = Registration { node, service, checks, ..Registration::default() };
     write(view, &WriteOp::Register(Arc::new(registration)));
 }
 

@@ -54,7 +54,7 @@ impl CatalogModel {
     }
 
     fn register(&mut self, index: u64, registration: &Registration) -> Option<()> {
-        let Registration { node, skip_node_update, service, checks } = registration;
+        let Registration { node, skip_node_update, service, checks, .. } = registration;
         let name = node.name.to_string();
         (!name.is_empty()).then_some(())?;
         if self.node(&name).is_none() || !skip_node_update {

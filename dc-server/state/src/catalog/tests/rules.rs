@@ -361,3 +361,11 @@ fn only_the_first_checks_of_an_instance_are_starting_until_they_are_not_critical
         [true, true, false, false, false]
     );
 }
+
+#[test]
+fn an_agent_can_register_an_instance_that_has_already_failed() {
+    let mut catalog = TestCatalog::new();
+    let failed = with(node("a", ""), "web", &[("up", "web", CheckStatus::Critical)]);
+    catalog.register(Registration { has_started: true, ..failed });
+    assert!(!catalog.host("a").unwrap().check("up").unwrap().is_starting);
+}

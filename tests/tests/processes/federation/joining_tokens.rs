@@ -90,12 +90,20 @@ async fn the_records_of_a_joining_datacenter_only_apply_at_home_until_they_are_a
     let mut cluster = join().await;
     assert_only_valid_at_home(&cluster).await;
 
+    // Otherwise it would be left to chance whether the new dc1 learns that it was rebuilt.
+    let known_clusters = cluster.agents[1].data_dir().join("wan-clusters.json");
+    until(timeouts::RECOVERY, "dc2 has saved the cluster of dc1", async || {
+        std::fs::metadata(&known_clusters).map_err(|error| error.to_string())
+    })
+    .await;
+
     // The acceptance is still missing after a restart, and for a primary that has lost all records.
     cluster.agents[0].kill();
     std::fs::remove_dir_all(cluster.agents[0].data_dir()).unwrap();
     cluster.agents[1].kill();
     cluster.run(0).await;
     cluster.run(1).await;
+    run_until(&cluster.agents[0], MANAGEMENT, "operator accept empty-state", 0, "Accepted").await;
     run_until(&cluster.agents[0], MANAGEMENT, "kv put password secret", 0, "").await;
     assert_only_valid_at_home(&cluster).await;
 

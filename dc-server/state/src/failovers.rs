@@ -35,6 +35,8 @@ pub struct StoredCeiling {
 pub enum CeilingCause {
     #[default]
     Failure,
+    /// A failure of the connection to the target. The callers beside it have not noticed that.
+    Connection,
     /// Only errors that callers report. If a step of that move is taken back, the ceiling rises without a hold-down time.
     Errors,
     /// The target lacks instances, but has not failed. That needs no alert and no operator.

@@ -70,6 +70,8 @@ struct EncodedCeiling {
     is_rising: bool,
     #[serde(rename = "a", skip_serializing_if = "std::ops::Not::not")]
     may_return: bool,
+    #[serde(rename = "c", skip_serializing_if = "std::ops::Not::not")]
+    follows_connection: bool,
     #[serde(rename = "e", skip_serializing_if = "std::ops::Not::not")]
     follows_errors: bool,
     #[serde(rename = "d", skip_serializing_if = "std::ops::Not::not")]
@@ -156,6 +158,7 @@ impl From<ServiceFailover> for EncodedFailover {
 impl From<EncodedCeiling> for StoredCeiling {
     fn from(encoded: EncodedCeiling) -> Self {
         let cause = match encoded {
+            EncodedCeiling { follows_connection: true, .. } => CeilingCause::Connection,
             EncodedCeiling { follows_errors: true, .. } => CeilingCause::Errors,
             EncodedCeiling { follows_deployment: true, .. } => CeilingCause::Deployment,
             EncodedCeiling { follows_remote_wait: true, .. } => CeilingCause::RemoteWait,
@@ -174,6 +177,7 @@ impl From<StoredCeiling> for EncodedCeiling {
             percent,
             is_rising: phase == ReturnPhase::Rising,
             may_return: phase != ReturnPhase::Waiting,
+            follows_connection: cause == CeilingCause::Connection,
             follows_errors: cause == CeilingCause::Errors,
             follows_deployment: cause == CeilingCause::Deployment,
             follows_remote_wait: cause == CeilingCause::RemoteWait,
@@ -227,6 +231,7 @@ mod tests {
         for (flag, cause, phase) in [
             ("r", CeilingCause::Failure, ReturnPhase::Rising),
             ("a", CeilingCause::Failure, ReturnPhase::Permitted),
+            ("c", CeilingCause::Connection, ReturnPhase::Waiting),
             ("e", CeilingCause::Errors, ReturnPhase::Waiting),
         ] {
             let written = json!({ "t": "web in dc1", "p": 30, "n": 10, "f": 1, flag: true });

@@ -158,9 +158,9 @@ impl<'a> Targets<'a> {
             errors: errors.map(|errors| errors.percent),
             drained: view.drained_percent(dc, &target.service),
             weight: policy.mode.weights().and_then(|weights| weights.get(dc)).copied().unwrap_or(0),
-            stored: stored.as_ref().map(|stored| stored.percent),
-            awaits_permission: stored.as_ref().is_some_and(StoredCeiling::awaits_permission),
+            ..TargetStatus::default()
         };
+        let status = status.with_stored(stored.as_ref());
         let target = target.clone();
         Ok(Candidate { target, name, status, stored, size, is_declared, follows_whole_service })
     }

@@ -24,7 +24,7 @@
 
 use answers::forecast::Reason;
 use api::failover_policy::{FailoverMode, FailoverPolicy, InstanceCount, ReturnMode};
-use state::failovers::StoredCeiling;
+use state::failovers::{CeilingCause, StoredCeiling};
 
 /// The facts about a target from which its ceiling is calculated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -59,6 +59,8 @@ pub struct TargetStatus {
     pub stored: Option<u8>,
     /// Whether the stored ceiling waits for an operator if the return is manual.
     pub awaits_permission: bool,
+    /// Whether the cause of the stored ceiling has also moved the lookups of the callers beside the target.
+    pub has_lost_own_callers: bool,
 }
 
 /// Whether the instances of a target are confirmed. For a lost datacenter, [`TargetStatus::reachable`] says all.
@@ -145,7 +147,11 @@ impl TargetStatus {
 
     pub fn with_stored(self, stored: Option<&StoredCeiling>) -> Self {
         let awaits_permission = stored.is_some_and(StoredCeiling::awaits_permission);
-        Self { stored: stored.map(|ceiling| ceiling.percent), awaits_permission, ..self }
+        let has_lost_own_callers = stored.is_some_and(|stored| {
+            !matches!(stored.cause, CeilingCause::Connection | CeilingCause::Errors)
+        });
+        let stored = stored.map(|ceiling| ceiling.percent);
+        Self { stored, awaits_permission, has_lost_own_callers, ..self }
     }
 
     /// Returns the status in which instances that warn count as healthy, with their weights for warnings. A weight of 0 says

@@ -242,8 +242,10 @@ impl Demand {
         let own_moving = (asked * (1.0 - ceilings[first].value())).max(EPSILON);
         let mut moving = own_moving;
         for (at, target) in targets.iter().enumerate().filter(|(at, _)| *at != first) {
-            // The other limits only describe what has happened between these callers and the target.
-            others[at] = size(target) * ceilings[at].instances.min(ceilings[at].drain);
+            // The other limits only describe the connection between these callers and the target.
+            let Ceiling { instances, drain, stored, .. } = ceilings[at];
+            let stored = if target.has_lost_own_callers { stored } else { 1.0 };
+            others[at] = size(target) * instances.min(drain).min(stored);
             moving += size(target) - others[at];
         }
         let offers = (0..targets.len()).map(|at| f64::from(at == first)).collect();

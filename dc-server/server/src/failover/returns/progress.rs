@@ -197,7 +197,9 @@ fn cause(policy: &FailoverPolicy, candidate: &Candidate, present: &Ceiling) -> C
     let Candidate { status, stored, .. } = candidate;
     let found = if status.errors.is_some() && present.errors <= present.by_condition() {
         CeilingCause::Errors
-    } else if present.by_connection() < 1.0 || status.has_failed(policy) {
+    } else if present.by_connection() < 1.0 {
+        CeilingCause::Connection
+    } else if status.has_failed(policy) {
         CeilingCause::Failure
     } else {
         CeilingCause::Deployment
@@ -207,6 +209,9 @@ fn cause(policy: &FailoverPolicy, candidate: &Candidate, present: &Ceiling) -> C
     match (stored.cause, found) {
         (CeilingCause::Deployment, _) | (CeilingCause::Errors, CeilingCause::Errors) => found,
         (CeilingCause::RemoteWait, _) => CeilingCause::RemoteWait,
+        (CeilingCause::Connection, CeilingCause::Connection | CeilingCause::Deployment) => {
+            CeilingCause::Connection
+        }
         _ => CeilingCause::Failure,
     }
 }

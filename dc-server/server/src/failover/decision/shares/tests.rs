@@ -2,6 +2,7 @@
 
 use api::failover_policy::{InstanceCount, MinHealthy, ReturnMode};
 use proptest::prelude::*;
+use state::failovers::{CeilingCause, StoredCeiling};
 
 use super::*;
 use crate::failover::fixture::dc;
@@ -96,8 +97,12 @@ fn senders_divide_the_room_of_a_target() {
     let sizes = [(0, 10), (10, 10), (0, 10), (30, 30)];
     assert_eq!(shares_of(&FailoverPolicy::default(), sizes), [0, 50, 0, 50]);
 
-    let back_after_a_loss = [target(0), stored(0, target(10)), target(10)];
-    assert_eq!(percents(&FailoverPolicy::default(), back_after_a_loss), [0, 0, 100]);
+    let back_after = |cause| {
+        let waiting = target(10).with_stored(Some(&StoredCeiling { cause, ..Default::default() }));
+        percents(&FailoverPolicy::default(), [target(0), waiting, target(10)])
+    };
+    assert_eq!(back_after(CeilingCause::Failure), [0, 50, 50]);
+    assert_eq!(back_after(CeilingCause::Connection), [0, 0, 100], "its own callers have stayed");
 }
 
 #[test]

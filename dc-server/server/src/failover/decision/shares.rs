@@ -143,9 +143,10 @@ impl Division {
             division.relieves_others = takers.len() > 1 && takers.iter().any(exceeds);
         } else {
             // These targets answer as if they had no hold. Below a number, none takes anything by itself, so all answer together.
-            takers
-                .iter()
-                .for_each(|at| division.give(*at, division.rest() * ceilings[*at].instances));
+            for at in takers.iter().copied() {
+                let kept = division.shares[at];
+                division.give(at, (kept + division.rest()) * ceilings[at].instances - kept);
+            }
             division.spread(targets, &takers);
         }
 

@@ -136,25 +136,25 @@ pub fn permit_return(stored: &StoredCeiling) -> StoredCeiling {
     StoredCeiling { phase, relapses: 0, ..stored.clone() }
 }
 
-/// While the requested target has recovered and only waits for an operator, holds back the substitutes that wait for an
+/// While the requested target has a healthy instance and waits for an operator, holds back the substitutes that wait for an
 /// operator in their own datacenters. Otherwise two working datacenters would send their callers to each other. If all
-/// targets wait, the first one answers.
+/// targets wait, each in turn takes what it can carry.
 pub(super) fn adopt_waits(
     policy: &FailoverPolicy,
     candidates: &mut [Candidate],
     waiting: &BTreeSet<Text>,
 ) {
-    let has_recovered = candidates[0].status.has_recovered(policy);
-    let only_waits = has_recovered
+    let can_answer = candidates[0].status.is_usable();
+    let waits = can_answer
         && candidates[0].stored.as_ref().is_some_and(|stored| needs_permission(policy, stored));
 
     for Candidate { name, status, stored, .. } in &mut candidates[1..] {
-        if only_waits && waiting.contains(name) && status.is_usable() {
+        if waits && waiting.contains(name) && status.is_usable() {
             let cause = CeilingCause::RemoteWait;
             *stored = Some(StoredCeiling { target: name.clone(), cause, ..Default::default() });
         }
         // A requested target that fails again needs its substitutes.
-        stored.take_if(|stored| stored.cause == CeilingCause::RemoteWait && !has_recovered);
+        stored.take_if(|stored| stored.cause == CeilingCause::RemoteWait && !can_answer);
         *status = status.with_stored(stored.as_ref());
     }
 }

@@ -220,6 +220,15 @@ fn a_waiting_substitute_is_also_avoided_if_it_lacks_instances() {
 }
 
 #[test]
+fn two_damaged_targets_that_wait_for_an_operator_do_not_swap_their_callers() {
+    let mut timeline = Timeline::manual();
+    timeline.at(0, [0, 30]);
+    assert_eq!(timeline.at(1, [12, 15]), [0, 100]);
+    timeline.adopt_wait_of_dc2();
+    assert_eq!(timeline.at(2, [12, 15]), [58, 42]);
+}
+
+#[test]
 fn lookups_do_not_swing_between_a_waiting_substitute_and_the_next_one() {
     let mut timeline = Timeline::manual();
     let with_local = |healthy| [sized(healthy, 10, 1), sized(5, 5, 1), sized(10, 10, 1)];
@@ -227,7 +236,7 @@ fn lookups_do_not_swing_between_a_waiting_substitute_and_the_next_one() {
     timeline.advance(1, &with_local(5));
     for now in 2..6 {
         timeline.adopt_wait_of_dc2();
-        assert_eq!(timeline.advance(now, &with_local(5)), [0, 100, 0], "at {now} s");
+        assert_eq!(timeline.advance(now, &with_local(5)), [0, 0, 100], "at {now} s");
     }
 }
 

@@ -128,6 +128,23 @@ recipes() {
   debian go:golang-go haproxy:haproxy ip:iproute2 iptables:iptables javac:default-jdk-headless nginx:nginx node:nodejs \
     redis-server:redis-server node-undici postgresql
   python recipes grpcio==1.86.1 'psycopg[binary]==3.3.11' psycopg-pool==3.3.4 redis==8.2.1 requests==2.34.2 urllib3==2.8.1
+  python recipes-oldest grpcio==1.51.1 'psycopg[binary]==3.1.18' psycopg-pool==3.2.0 redis==4.3.4 requests==2.30.0 urllib3==2.0.2
+
+  # The oldest Go, Java and nginx are Debian's.
+  local entry dir packages
+  for entry in 'recipes-oldest nodejs=18.20' 'recipes go-nocgo=1.26 nginx=1.31 nodejs=26.10 openjdk=25'; do
+    read -ra packages <<<"${entry#* }"
+    dir=$tools/${entry%% *}-programs
+    [ "$(cat "$dir/packages" 2>/dev/null)" != "${packages[*]}" ] || continue
+    if ! command -v micromamba >/dev/null; then
+      echo "$0: ${packages[*]} missing: install micromamba, which gets these programs from conda-forge" >&2
+      exit 1
+    fi
+    echo "installing ${packages[*]}"
+    rm -rf "$dir"
+    micromamba create --quiet --yes --prefix "$dir" --channel conda-forge "${packages[@]}" >/dev/null
+    echo "${packages[*]}" >"$dir/packages"
+  done
 }
 
 for group; do

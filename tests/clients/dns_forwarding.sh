@@ -34,6 +34,10 @@ run() { # NAME COMMAND...
   "$@" >"$work/$name.log" 2>&1 &
   pids+=($!)
 }
+stop() { # PID
+  kill "$1"
+  wait "$1" || true
+}
 resolves() { # ADDRESS PORT EXPECTED QUESTION...
   local server=(@"$1" -p "$2") expected=$3
   shift 3
@@ -107,7 +111,9 @@ mount -t tmpfs tmpfs /run/systemd
 mount -t tmpfs tmpfs /etc/systemd
 install -d -o nobody /run/systemd/resolve
 install -d /etc/systemd/resolved.conf.d
-printf '[Resolve]\nFallbackDNS=\nLLMNR=no\nMulticastDNS=no\n' >/etc/systemd/resolved.conf
+# The machine already has a global server, which knows nothing of .consul.
+usual=10.0.0.2
+printf '[Resolve]\nDNS=%s\nFallbackDNS=\nLLMNR=no\nMulticastDNS=no\n' $usual >/etc/systemd/resolved.conf
 # shellcheck disable=SC2094 # The argument is a name in the page.
 example /etc/systemd/resolved.conf.d/causeway.conf >/etc/systemd/resolved.conf.d/causeway.conf
 # It sends no queries unless there is a network interface. This one is connected to nothing.
@@ -115,7 +121,29 @@ ip link add name uplink type veth peer name peer
 ip address add 192.0.2.1/24 dev uplink
 ip link set uplink up
 ip link set peer up
-capabilities=+setpcap,+net_raw,+net_bind_service
-run resolved setpriv --reuid=nobody --regid=nogroup --clear-groups --inh-caps=$capabilities --ambient-caps=$capabilities \
-  $resolved/lib/systemd/systemd-resolved
-check systemd-resolved 127.0.0.53 53
+ip address add $usual/24 dev uplink
+run usual dnsmasq --keep-in-foreground --user=root --conf-file=/dev/null --pid-file= --no-resolv --no-hosts \
+  --listen-address=$usual --bind-interfaces --address=/#/ --address=/example.com/192.0.2.80
+await "the usual server answers" resolves $usual 53 "192.0.2.80 " example.com
+
+check_resolved() { # NAME
+  local capabilities=+setpcap,+net_raw,+net_bind_service
+  run resolved setpriv --reuid=nobody --regid=nogroup --clear-groups --inh-caps=$capabilities --ambient-caps=$capabilities \
+    $resolved/lib/systemd/systemd-resolved
+  await "$1 resolves other names" resolves 127.0.0.53 53 "192.0.2.80 " example.com
+  check "$1" 127.0.0.53 53
+  stop "${pids[-1]}"
+}
+
+# This is how systemd-networkd reports the servers of an interface.
+install -d /run/systemd/netif/links
+link=/run/systemd/netif/links/$(ip -oneline link show uplink | cut -d: -f1)
+printf 'ADMIN_STATE=configured\nOPER_STATE=routable\nDNS=%s\n' $usual >"$link"
+check_resolved "systemd-resolved with a server on the interface"
+rm "$link"
+
+stop "${pid_of[agent]}"
+example /etc/causeway.d/recursors.hcl >"$work/recursors.hcl"
+start agent 127.0.0.1 dc1 -server -bootstrap-expect 1 -config-file "$work/recursors.hcl"
+await "the agent has a leader" "$binary" kv put ready yes
+check_resolved "systemd-resolved with recursors"

@@ -46,6 +46,19 @@ tests:
           - exp_labels: { datacenter: dc1, dc: dc2, severity: warning }
             exp_annotations: { summary: The mirror of dc2 in dc1 is 3m 40s old }
 
+  - name: a disconnected datacenter does not hide the stale mirrors of the others
+    interval: 10s
+    input_series:
+      - { series: 'causeway_wan_health{datacenter="dc2", instance="b", dc="dc1", health="lost"}', values: "1x20" }
+      - { series: 'causeway_mirror_age_seconds{datacenter="dc2", instance="b", dc="dc1"}', values: "100+10x20" }
+      - { series: 'causeway_mirror_age_seconds{datacenter="dc3", instance="c", dc="dc1"}', values: "100+10x20" }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: CausewayMirrorStale
+        exp_alerts:
+          - exp_labels: { datacenter: dc3, dc: dc1, severity: warning }
+            exp_annotations: { summary: The mirror of dc1 in dc3 is 3m 40s old }
+
   - name: the replication of ACLs triggers the alert even if that of configuration entries works
     interval: 10s
     input_series:

@@ -6,15 +6,49 @@
 groups:
   - name: causeway-federation
     rules:
+      # A disconnected datacenter reports all others as lost. So a datacenter is not lost while it has contact with any other one.
+      # If no two datacenters have contact, none that reports is lost, and CausewayLinkDown fires instead.
       - alert: CausewayDatacenterLost
-        expr: count by (dc) (causeway_wan_health{health="lost"} == 1)
+        expr: >
+          count by (dc) (causeway_wan_health{health="lost"} == 1)
+          unless on (dc) causeway_wan_health{health!~"lost|one-way|unseen|left"} == 1
+          unless on (dc) label_replace(
+            group by (datacenter) (
+              causeway_wan_health{health!~"lost|one-way|unseen|left"} == 1
+              or (causeway_wan_health unless on () causeway_wan_health{health!~"lost|one-way|unseen|left"} == 1)
+            ),
+            "dc", "$1", "datacenter", "(.+)"
+          )
         for: 15s
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.dc }} is lost: {{ $value }} servers of other datacenters cannot reach it"
 
+      - alert: CausewayLinkDown
+        expr: >
+          group by (datacenter, dc) (causeway_wan_health{health="lost"} == 1)
+          unless on (datacenter, dc) causeway_wan_health{health!~"lost|one-way|unseen|left"} == 1
+          unless on (dc) ALERTS{alertname="CausewayDatacenterLost"}
+          unless on (datacenter) label_replace(group by (dc) (ALERTS{alertname="CausewayDatacenterLost"}), "datacenter", "$1", "dc", "(.+)")
+        for: 15s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.datacenter }} cannot reach {{ $labels.dc }}, which still runs"
+
+      # A datacenter with a bad line reports all others as degraded. If no server finds the reporting datacenter healthy, its
+      # reports only count for datacenters that no server finds healthy either.
       - alert: CausewayDatacenterDegraded
-        expr: max by (dc, health) (causeway_wan_health{health!~"healthy|unseen|lost|left"}) == 1
+        expr: >
+          max by (dc, health) (
+            causeway_wan_health{health!~"healthy|unseen|lost|left"} == 1
+            unless (
+              causeway_wan_health and on (dc) causeway_wan_health{health="healthy"} == 1
+              and on (datacenter) label_replace(
+                group by (dc) (causeway_wan_health{health!~"healthy|unseen|left"} == 1 unless on (dc) causeway_wan_health{health="healthy"} == 1),
+                "datacenter", "$1", "dc", "(.+)"
+              )
+            )
+          )
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -22,8 +56,10 @@ groups:
 
       - alert: CausewayMirrorStale
         expr: >
-          max by (datacenter, dc) (causeway_mirror_age_seconds) > 60
-          unless on (dc) causeway_wan_health{health="lost"} == 1
+          max by (datacenter, dc) (
+            causeway_mirror_age_seconds > 60
+            unless on (datacenter, instance, dc) causeway_wan_health{health="lost"} == 1
+          )
         for: 1m
         labels: { severity: warning }
         annotations:

@@ -2,12 +2,14 @@
 """Runs the code blocks of docs/failover/make-callers-follow.md through a drain, a return, a practice and a loss.
 
 Each caller also runs with its default settings. The test checks that the recipes follow in time, and that Causeway
-names exactly the callers that stay connected. It prints the table of the page. Needs root and
-`tests/tools/install.sh recipes`, and takes five to six minutes.
+names exactly the callers that stay connected. It prints the table of the page. Meanwhile, the recipes also run with
+large and with slow responses, each in a network of its own. Needs root and `tests/tools/install.sh recipes`, and takes
+five to six minutes.
 """
 
 import argparse
 import shutil
+import subprocess
 import sys
 import tempfile
 import time
@@ -17,15 +19,18 @@ from typing import Any
 
 from recipes.callers import Caller, Move, start_callers
 from recipes.datacenters import Datacenters
+from recipes.health_api import check_failed_instances
 from recipes.machines import isolate
-from recipes.page import DEFAULTS, RECIPES, format_table, read_blocks, write_table
+from recipes.page import DEFAULTS, LOSS_SECONDS_MAX, RECIPES, format_table, read_blocks, write_table
+from recipes.versions import NEWEST, OLDEST
+from recipes.workloads import Workload
 
 # The limits that the page promises.
-SECONDS_MAX = {"gradual drain": 60, "drain": 60, "return": 60, "loss": 10}
+SECONDS_MAX = {"gradual drain": 60, "drain": 60, "return": 60, "loss": LOSS_SECONDS_MAX}
 COLUMNS = ("drain", "return", "loss")
 # A caller that has not moved after this time counts as one that never moves.
 OBSERVED_SECONDS = 60
-# gRPC's recipe can need two connections of 11 s to move, and a caller is reported for about 15 s more.
+# A recipe needs up to 15 s to close its old connections, and a caller is reported for about 15 s more.
 PRACTICE_SECONDS = 50
 # With its defaults, this caller moves its requests, but leaves the old connection open.
 KEEPS_IDLE_CONNECTION = "Java HttpClient"
@@ -34,6 +39,8 @@ GRADUAL_DRAIN = "federation drain -over=30s -expires=1h dc1"
 DRAIN = "federation drain -now -expires=1h dc1"
 WAIT_FOR_CALLERS = "federation drain -wait -callers dc1"
 RETURN = "federation return -now dc1"
+
+WORKLOADS = {"large": Workload.run_large, "slow": Workload.run_slow}
 
 
 class Scenario:
@@ -50,15 +57,17 @@ class Scenario:
 
     def run(self) -> None:
         self.datacenters.start()
-        self.recipes = start_callers(self.datacenters, RECIPES, "recipe", "10.2.1")
+        self.recipes = start_callers(self.datacenters, RECIPES, OLDEST, "oldest", "10.2.1")
+        self.recipes += start_callers(self.datacenters, RECIPES, NEWEST, "newest", "10.2.2")
         self.drain_only_recipes()
 
-        self.defaults = start_callers(self.datacenters, DEFAULTS, "default", "10.2.2")
+        self.defaults = start_callers(self.datacenters, DEFAULTS, OLDEST, "default", "10.2.3")
         self.drain_and_return()
         self.practise()
 
         self.await_callers_in_dc1()
         self.measure("loss", self.datacenters.machines["dc1"].drop_all_packets, "dc3")
+        self.failures += check_failed_instances(self.datacenters, "dc3")
 
     def drain_only_recipes(self) -> None:
         """Drains in steps, so that the answers alternate between the datacenters for a while."""
@@ -121,7 +130,7 @@ class Scenario:
     def check_named(self, event: str, status: dict[str, Any]) -> None:
         """Checks that a drain or a practice names the callers that stay connected to dc1, and no others."""
         expected = {
-            (caller.machine.address, caller.machine.name if caller.has_agent else "")
+            (caller.machine.address, caller.machine.name if caller.is_proxy else "")
             for caller in self.defaults
             if self.stayed_during_drain(caller) or caller.heading == KEEPS_IDLE_CONNECTION
         }
@@ -134,38 +143,54 @@ class Scenario:
             self.failures.append(f"{event}: the callers of some instances are unknown: {report['Unknown']}")
 
     def table(self) -> str:
-        rows: dict[str, list[str]] = {}
-        for caller in self.callers:
-            rows.setdefault(caller.heading, []).extend(self.cell(caller, event) for event in COLUMNS)
+        rows = {}
+        for default in self.defaults:
+            recipes = [caller for caller in self.recipes if caller.heading == default.heading]
+            rows[default.heading] = [self.cell(group, event) for group in ([default], recipes) for event in COLUMNS]
         return format_table(rows)
 
-    def cell(self, caller: Caller, event: str) -> str:
-        if event == "return" and self.stayed_during_drain(caller):
+    def cell(self, callers: list[Caller], event: str) -> str:
+        """Returns the time of the slowest caller."""
+        if event == "return" and any(self.stayed_during_drain(caller) for caller in callers):
             return "-"
-        seconds = self.moves[event][caller].seconds
-        return "**never**" if seconds is None else f"{seconds:.1f}"
+        times = [seconds for caller in callers if (seconds := self.moves[event][caller].seconds) is not None]
+        return "**never**" if len(times) < len(callers) else f"{max(times):.1f}"
+
+
+def run_all(binary: Path, work: Path, update: bool) -> list[str]:
+    workloads = {name: subprocess.Popen([sys.executable, "-B", __file__, binary, "--only", name]) for name in WORKLOADS}
+    scenario = Scenario(Datacenters(binary, work))
+    scenario.run()
+    print(f"\n{scenario.table()}")
+
+    failures = scenario.failures + [f"the workload {name} failed" for name, run in workloads.items() if run.wait()]
+    if update and not failures:
+        write_table(scenario.table())
+    return failures
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary", type=Path)
     parser.add_argument("--update", action="store_true", help="write the table into the page if the test passes")
+    parser.add_argument("--only", choices=WORKLOADS, help="run only the recipes with this workload")
     arguments = parser.parse_args()
+    binary = arguments.binary.resolve(strict=True)
     assert list(read_blocks(RECIPES)) == list(read_blocks(DEFAULTS)), f"{DEFAULTS} must have the headings of the page"
     isolate()
 
-    work = Path(tempfile.mkdtemp(prefix="callers-follow-"))
+    work = Path(tempfile.mkdtemp(prefix=f"callers-{arguments.only or 'follow'}-"))
     # PostgreSQL runs as another user.
     work.chmod(0o711)
     print(f"the logs are in {work}, and remain there if the test fails")
-    scenario = Scenario(Datacenters(arguments.binary.resolve(strict=True), work))
-    scenario.run()
+    if arguments.only:
+        failures = [f"{arguments.only}: {failure}" for failure in WORKLOADS[arguments.only](Workload(binary, work))]
+    else:
+        failures = run_all(binary, work, arguments.update)
 
-    print(f"\n{scenario.table()}")
-    if scenario.failures:
-        sys.exit("\n".join(scenario.failures))
-    if arguments.update:
-        write_table(scenario.table())
+    if failures:
+        sys.exit("\n".join(failures))
+    print(f"{arguments.only or 'all'}: passed")
     shutil.rmtree(work, ignore_errors=True)
 
 

@@ -2,42 +2,49 @@
 
 import shutil
 import socket
+from collections.abc import Collection
 from pathlib import Path
 
 from harness.cluster import until
-from harness.settings import ROOT
 
 from .machines import Machine
-from .page import DEFAULTS, RECIPES, read_blocks
+from .versions import NEWEST, OLDEST, Versions
 
-PORTS = {"web": 8080, "rpc": 9090, "default-rpc": 9091, "cache": 6379, "db": 5432}
-# tests/tools/install.sh installs the client libraries for this interpreter.
-PYTHON = ROOT / "target/tools/recipes/bin/python"
+PORTS = {"web": 8080, "rpc": 9090, "cache": 6379, "db": 5432}
 LOOPS = Path(__file__).with_name("loops")
 
 
 def start_instances(machine: Machine) -> None:
     # If the instance closed connections, it would move the callers that do not move by themselves.
     keepalive = "keepalive_timeout 1h; keepalive_requests 1000000;"
-    start_nginx(machine, f"server {{ listen {PORTS['web']}; {keepalive} return 200 {machine.name}; }}")
+    start_nginx(machine, f"server {{ listen {PORTS['web']}; {keepalive} return 200 {machine.name}; }}", OLDEST)
+    answer = machine.write("answer", machine.name)
+    start_grpc(machine, answer)
+    start_databases(machine, answer)
+    await_services(machine, PORTS)
 
-    for service, page in (("rpc", RECIPES), ("default-rpc", DEFAULTS)):
-        _, server = read_blocks(page)["gRPC"]
-        file = machine.write(f"{service}.py", server.code)
-        address = f"{machine.address}:{PORTS[service]}"
-        machine.start(service, [PYTHON, LOOPS / "grpc_server.py", file, address, machine.name])
 
+def start_grpc(machine: Machine, answer: Path, delay: float = 0) -> None:
+    address = f"{machine.address}:{PORTS['rpc']}"
+    machine.start("rpc", [NEWEST.python, LOOPS / "grpc_server.py", address, answer, str(delay)])
+
+
+def start_databases(machine: Machine, answer: Path) -> None:
     machine.start("cache", ["redis-server", "--protected-mode", "no", "--save", ""])
     _start_postgresql(machine)
+    await_services(machine, ["cache", "db"])
+    machine.run(["sh", "-c", f"redis-cli -x set site <{answer}"])
 
-    until(lambda: all(_listens(machine, port) for port in PORTS.values()), 60, 0.5, f"the services of {machine.name}")
-    machine.run(["redis-cli", "set", "site", machine.name])
+
+def await_services(machine: Machine, names: Collection[str]) -> None:
+    until(lambda: all(_listens(machine, PORTS[name]) for name in names), 60, 0.5, f"the services of {machine.name}")
 
 
-def start_nginx(machine: Machine, server: str) -> None:
-    main = "daemon off; master_process off; pid nginx.pid; events {}"
-    config = machine.write("nginx.conf", f"{main}\nhttp {{\naccess_log off;\n{server}}}\n")
-    machine.start("nginx", ["nginx", "-e", "stderr", "-p", machine.dir, "-c", config])
+def start_nginx(machine: Machine, server: str, versions: Versions) -> None:
+    main = "daemon off; master_process off; user root; pid nginx.pid; events {}"
+    temporary = " ".join(f"{kind}_temp_path {kind};" for kind in ("client_body", "proxy", "fastcgi", "scgi", "uwsgi"))
+    config = machine.write("nginx.conf", f"{main}\nhttp {{\naccess_log off; {temporary}\n{server}}}\n")
+    machine.start("nginx", [versions.program("nginx"), "-e", "stderr", "-p", machine.dir, "-c", config])
 
 
 def _start_postgresql(machine: Machine) -> None:

@@ -15,7 +15,7 @@ def isolate() -> None:
     """Restarts the script as the first process of a PID namespace, so that all its processes end with it."""
     if os.getuid() != 0:
         sys.exit("cannot create namespaces and start PostgreSQL as its own user: run this as root")
-    if "RECIPES_ISOLATED" not in os.environ:
+    if os.environ.pop("RECIPES_ISOLATED", None) is None:
         # Other variables could lead the programs to a proxy or to another agent.
         environment = {"RECIPES_ISOLATED": "1", "PATH": os.environ["PATH"] + ":/usr/sbin"}
         unshare = ["unshare", "--net", "--ipc", "--pid", "--mount-proc", "--kill-child"]
@@ -70,6 +70,17 @@ class Machine:
     def run(self, command: Command) -> None:
         with self.entered():
             subprocess.run(command, cwd=self.dir, check=True, stdout=subprocess.DEVNULL)
+
+    def limit_downloads(self) -> None:
+        """As on a real network, the end of a large response then waits in the socket of its sender."""
+        subprocess.run(
+            f"tc qdisc add dev to{self.address} root tbf rate 200mbit burst 128k latency 200ms".split(), check=True
+        )
+
+    def drop_large_packets(self) -> None:
+        """Connections, requests and headers still pass, so that each transfer stops within its body."""
+        for chain in ("INPUT", "OUTPUT"):
+            self.run(["iptables", "--append", chain, "--match", "length", "--length", "1000:", "--jump", "DROP"])
 
     def drop_all_packets(self) -> None:
         """The machine still answers ARP, so callers get no error, as if it were behind a router."""

@@ -9,6 +9,8 @@ from harness.settings import ROOT
 
 RECIPES = ROOT / "docs/failover/make-callers-follow.md"
 DEFAULTS = Path(__file__).with_name("defaults.md")
+# The page promises that every recipe follows a loss within this time.
+LOSS_SECONDS_MAX = 10
 
 
 class Block(NamedTuple):
@@ -16,13 +18,14 @@ class Block(NamedTuple):
     code: str
 
 
-def read_blocks(page: Path) -> dict[str, list[Block]]:
-    """Returns the code blocks below each heading of the third level. The first block is the caller."""
+def read_blocks(page: Path) -> dict[str, Block]:
+    """Returns the code block below each heading of the third level."""
     sections = re.findall(r"(?ms)^### (.*?)\n(.*?)(?=^##|\Z)", page.read_text())
-    return {
-        heading: [Block(*block) for block in re.findall(r"(?ms)^```(\w+)\n(.*?)^```", text)]
-        for heading, text in sections
-    }
+    blocks = {}
+    for heading, text in sections:
+        (block,) = re.findall(r"(?ms)^```(\w+)\n(.*?)^```", text)
+        blocks[heading] = Block(*block)
+    return blocks
 
 
 def format_table(rows: Mapping[str, Sequence[str]]) -> str:

@@ -1,4 +1,4 @@
-// Repeats `call()` of a code block, and prints the time and the answer or error.
+// Repeats `call()` of a code block, and prints the time and the answer or error, or the length of a large answer.
 package main
 
 import (
@@ -12,6 +12,9 @@ func main() {
 		answer, err := readAnswer()
 		if err != nil {
 			answer = []byte(err.Error())
+		}
+		if len(answer) > 10_000 {
+			answer = fmt.Appendf(nil, "%d bytes", len(answer))
 		}
 		fmt.Printf("answer %f %s\n", float64(time.Now().UnixMilli())/1000, answer)
 		time.Sleep(250 * time.Millisecond)

@@ -1,4 +1,7 @@
-"""Repeats `call()` of a code block, and prints the time and the answer or error: call_loop.py FILE"""
+"""Repeats `call()` of a code block, and prints the time and the answer or error, or the length of a large answer.
+
+Usage: call_loop.py FILE
+"""
 
 import runpy
 import sys
@@ -10,5 +13,5 @@ while True:
         answer = call()
     except Exception as error:
         answer = repr(error)
-    print("answer", time.time(), answer, flush=True)
+    print("answer", time.time(), f"{len(answer)} bytes" if len(answer) > 10_000 else answer, flush=True)
     time.sleep(0.25)

@@ -1,13 +1,25 @@
-"""Runs the `server` of a code block: grpc_server.py FILE ADDRESS ANSWER"""
+"""Answers each call after a delay: grpc_server.py ADDRESS ANSWER_FILE DELAY"""
 
-import runpy
+import importlib
 import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-file, address, answer = sys.argv[1:]
-block = runpy.run_path(file)
-grpc, server = block["grpc"], block["server"]
+# The environment that checks the types does not have this library.
+grpc = importlib.import_module("grpc")
 
-methods = {"Name": grpc.unary_unary_rpc_method_handler(lambda _request, _context: answer.encode())}
+address, answer_file, delay = sys.argv[1:]
+answer = Path(answer_file).read_bytes()
+
+
+def respond(_request: bytes, _context: object) -> bytes:
+    time.sleep(float(delay))
+    return answer
+
+
+methods = {"Name": grpc.unary_unary_rpc_method_handler(respond)}
+server = grpc.server(ThreadPoolExecutor(20))
 server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("Site", methods)])
 server.add_insecure_port(address)
 server.start()

@@ -51,7 +51,7 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
                 let is_low = finding.use_max.is_some_and(|max| max < DRAINED_USE_MIN);
                 is_drained(&finding.subject) && (finding.answer != Readiness::Yes || is_low)
             }
-            ReadinessRule::Unreachable | ReadinessRule::Datacenter => true,
+            ReadinessRule::Unreachable | ReadinessRule::Datacenter | ReadinessRule::Egress => true,
             // A drain of single services switches no server off.
             ReadinessRule::Primary => services.is_empty(),
             ReadinessRule::Majority => services.is_empty() && finding.answer != Readiness::Yes,

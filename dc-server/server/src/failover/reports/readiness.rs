@@ -17,6 +17,7 @@
 
 mod callers;
 mod capacity;
+mod egress;
 mod experience;
 pub(crate) mod hidden_names;
 mod majority;
@@ -45,7 +46,7 @@ use topology::{
     letter_case::is_same_name,
 };
 
-pub use self::utilization::MeasuredUse;
+pub use self::{egress::EgressPolicies, utilization::MeasuredUse};
 use super::forecast::AvailableWeights;
 use crate::{
     context::stretched::StretchedDatacenter,
@@ -87,6 +88,8 @@ primitives::named_enum! {
         Capacity = "capacity",
         /// Callers cannot connect to instances that would take over.
         Path = "path",
+        /// Network policies may keep callers from connecting, and no path check runs in their pods.
+        Egress = "egress",
         /// Instances that would take over answer with errors.
         Errors = "errors",
         /// Other datacenters use something in this one.
@@ -138,6 +141,7 @@ pub struct ReadinessFacts<'a> {
     pub failover: &'a FailoverReport,
     pub weights: &'a AvailableWeights,
     pub measured_use: &'a MeasuredUse,
+    pub egress_policies: &'a EgressPolicies,
     /// What proxies send to the services of the datacenter.
     pub traffic: ServiceTraffic,
     /// What the callers of each datacenter use and report.
@@ -225,6 +229,7 @@ fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
         findings.extend(other_datacenter(facts, other));
     }
     findings.extend(overflow::findings(facts));
+    findings.extend(egress::findings(facts));
 
     if facts.failover.no_mirror.contains(facts.dc) {
         let text = "is lost, and there is no copy of its catalog: services that only ran there are not listed";
@@ -460,6 +465,7 @@ impl ReadinessRule {
             | Self::Overflow
             | Self::Caller => true,
             Self::Dependency
+            | Self::Egress
             | Self::Unreachable
             | Self::Datacenter
             | Self::Primary

@@ -32,6 +32,11 @@ pub(crate) fn hide_in_findings(dc: &Datacenter, findings: &mut [Finding], access
             finding.accepted.iter_mut().for_each(hide);
         }
 
+        // The namespace in the subject comes from the metadata of a node.
+        if finding.rule == ReadinessRule::Egress && !sees_callers(dc, access) {
+            finding.subject = HIDDEN.into();
+        }
+
         if is_hidden {
             finding.subject = HIDDEN.into();
             if finding.rule == ReadinessRule::Nowhere {

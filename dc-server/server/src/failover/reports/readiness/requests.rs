@@ -38,7 +38,8 @@ use crate::{
             explain::ForecastRequests,
             forecast::{AvailableWeights, available_weights},
             readiness::{
-                Finding, MeasuredUse, OtherDatacenter, ReadinessFacts, ReadinessReport,
+                EgressPolicies, Finding, MeasuredUse, OtherDatacenter, ReadinessFacts,
+                ReadinessReport, egress,
                 hidden_names::{hide, hide_in_findings},
                 utilization,
             },
@@ -59,6 +60,7 @@ const PARALLEL_REPORTS: usize = 8;
 pub(crate) struct FederationFacts {
     weights: AvailableWeights,
     measured_use: MeasuredUse,
+    egress_policies: EgressPolicies,
     usage: UsageByDatacenter,
     stretched: Vec<StretchedDatacenter>,
 }
@@ -194,8 +196,9 @@ impl ReadinessRequests {
 
         let view = self.failover.view();
         let measured_use = in_place(|| utilization::measured_use(&view));
+        let egress_policies = in_place(|| egress::policies(&view));
         let weights = in_place(|| available_weights(&view, None))?;
-        Ok(Arc::new(FederationFacts { weights, measured_use, usage, stretched }))
+        Ok(Arc::new(FederationFacts { weights, measured_use, egress_policies, usage, stretched }))
     }
 
     /// Adds the state of the other datacenters to `failover`, the forecast for the loss of `dc`.
@@ -221,6 +224,7 @@ impl ReadinessRequests {
             failover: &gathered.failover,
             weights: &gathered.federation.weights,
             measured_use: &gathered.federation.measured_use,
+            egress_policies: &gathered.federation.egress_policies,
             traffic: traffic_to(dc, &gathered.federation.usage),
             usage: &gathered.federation.usage,
             others: &gathered.others,

@@ -71,6 +71,7 @@ impl Federation {
             failover: &report(&lost, 2.0, &Vec::from_iter(callers), &weights, Vec::new()),
             weights: &weights,
             measured_use: &measured.into_iter().collect(),
+            egress_policies: &egress::policies(&views[0]),
             traffic: Default::default(),
             usage: &Default::default(),
             others: &self.others,
@@ -300,6 +301,34 @@ fn only_local_callers_that_cannot_be_moved_forbid_a_drain() {
         federation.federation.set_local_callers(2, ("web", "a"), value);
         assert_eq!(federation.objections(), expected);
     }
+}
+
+/// The loss of dc2, while the namespace `shop` of one datacenter has an egress policy.
+fn with_egress_policy<const N: usize>(instances: [usize; N], policy_in: usize) -> Federation {
+    let mut federation = Federation::new(instances);
+    let mut registration = api::catalog::Registration::default();
+    registration.node.name = "kubernetes".into();
+    registration.node.meta = [(egress::NAMESPACES_META_KEY.into(), "shop".into())].into();
+    federation.federation.add(policy_in, registration);
+    federation
+}
+
+#[test]
+fn egress_policies_permit_no_yes_and_no_drain_until_they_are_accepted() {
+    let mut federation = with_egress_policy([2, 2], 2);
+    assert_eq!(federation.readiness().0, Readiness::Unknown);
+    assert_eq!(federation.objections(), [ReadinessRule::Egress]);
+    assert_eq!(federation.evaluate(|facts| objections(facts, &["web".into()]).len()), 1);
+
+    let finding = "egress:dc2/shop".into();
+    federation.accepted.push(AcceptedFinding { finding, reason: "tested".into() });
+    assert_eq!((federation.readiness().0, federation.objections()), (Readiness::Yes, vec![]));
+}
+
+#[test]
+fn egress_policies_only_count_where_callers_would_need_a_new_path() {
+    assert_eq!(with_egress_policy([2, 2], 1).objections(), []);
+    assert_eq!(with_egress_policy([0, 2, 2], 1).objections(), [ReadinessRule::Egress]);
 }
 
 #[test]

@@ -22,6 +22,9 @@ use crate::failover::facts::view::FederationView;
 /// Maximum number of listed callers, and of services with unknown callers. The list is sent with each usage report.
 const ROWS_MAX: usize = 100;
 
+const LEASED: &str =
+    "open connections cannot be listed for Kubernetes pods and other instances with a lease";
+
 #[derive(Clone, Copy)]
 pub(super) enum NodeReport<'a> {
     Current(&'a CallerReport),
@@ -79,8 +82,18 @@ pub(super) fn summarize<'a>(
         sampling,
     };
     mark_accepted(&mut list, &drain.accepted, &drain.overrides);
+    merge_leased(&mut list.unknown);
     list.truncate(ROWS_MAX);
     list
+}
+
+/// Replaces the rows about instances with a lease by a single one. They would say the same for each Service of a cluster.
+fn merge_leased(rows: &mut Vec<UnknownCallers>) {
+    let before = rows.len();
+    rows.retain(|row| row.accepted || row.reason != LEASED);
+    if rows.len() < before {
+        rows.push(UnknownCallers { reason: LEASED.to_owned(), ..UnknownCallers::default() });
+    }
 }
 
 /// Returns the node, the ID and the service of each instance, also of the deregistered instances that may have callers.
@@ -134,9 +147,8 @@ fn evidence(host: &CatalogHost, instance: &CatalogInstance, report: NodeReport<'
             let reported = report.instances.get(&instance.service().value.id);
             reported.map_or(CallerCoverage::Sampling, |reported| reported.coverage)
         }
-        _ if host.check(SERF_HEALTH).is_none() || host.node().value.lease().is_some() => {
-            return Missing("the node has no Causeway agent");
-        }
+        _ if host.node().value.lease().is_some() => return Missing(LEASED),
+        _ if host.check(SERF_HEALTH).is_none() => return Missing("the node has no Causeway agent"),
         _ if !host.is_alive() => return Missing("the agent has failed"),
         NodeReport::Awaited => return Sampling,
         NodeReport::Missing => {

@@ -99,6 +99,23 @@ fn none_seen_needs_a_current_report_from_the_node_of_each_instance() {
 }
 
 #[test]
+fn the_services_of_a_kubernetes_cluster_share_one_line() {
+    let mut federation = drained(&[]);
+    for name in ["api", "db"] {
+        let mut registration = Registration::default();
+        registration.node.name = "kubernetes-dc1".into();
+        registration.node.meta = [(api::catalog::LEASE_META_KEY.into(), "lease".into())].into();
+        registration.service =
+            Some(CatalogService { id: name.into(), name: name.into(), ..Default::default() });
+        federation.add(1, registration);
+    }
+
+    let lines = shown(&federation, "web-a-0", 0, Duration::ZERO);
+    assert_eq!(lines.len(), 1, "{lines:?}");
+    assert!(lines[0].starts_with("callers unknown: open connections cannot be listed"));
+}
+
+#[test]
 fn an_instance_that_leaves_the_catalog_does_not_take_its_callers_along() {
     let mut federation = drained(&[]);
     let callers = vec![([10, 2, 0, 1].into(), ConnectionCounts { open: 1, closed: 0 })];

@@ -114,7 +114,7 @@ def stalled_watches() -> str:
     with drained(DC1), Comparison() as comparison, faults.watches(DC2):
         DC2.replace_pods()
         outage = comparison.wait_for_recovery()
-        assert fetch(DC1.url()) == "dc2"
+        assert fetch(DC1.url()) in ("dc2", "dc3")
     return f"requests failed for {outage:.0f} s"
 
 
@@ -164,8 +164,9 @@ def adoption() -> str:
         DC1.replace_pods()
         traffic.wait_until_only("dc1")
     assert DC1.api("/api/v1/namespaces/default/services/headless")["spec"]["selector"] == {"app": "web"}
-    DC1.kubectl(f"delete service {' '.join(typos)}")
-    wait_until_drainable()
+    DC1.kubectl("delete service wrong-wan wrong-selector")
+    wait_for("a drain", lambda: shell("causeway federation drain -dry-run -expires=1h -override=primary dc1"))
+    DC1.kubectl("delete service headless")
     return f"typing errors, then a deployment: {traffic.expect_no_failure()}"
 
 

@@ -1,4 +1,4 @@
-"""Scenarios for what real clusters bring along: GitOps tools, load balancers and autoscalers."""
+"""Scenarios for what real clusters bring along, such as GitOps tools, load balancers and autoscalers."""
 
 import json
 import re
@@ -51,6 +51,55 @@ def gitops() -> str:
     DC1.kubectl("-n gitops delete -f gitops.yaml")
     wait_for("the end of the Lease", lambda: not DC1.kubectl("-n gitops get leases -o name"))
     return "rendered without hooks or a Lease, with ACLs and the user of a platform"
+
+
+def constraints() -> str:
+    def create(api_version: str, kind: str, name: str, spec: object) -> None:
+        manifest = {"apiVersion": api_version, "kind": kind, "metadata": {"name": name}, "spec": spec}
+        DC2.kubectl(f"create -f - <<<'{json.dumps(manifest)}'")
+
+    def wait_for_refusal(text: str) -> None:
+        dry_run = "causeway federation drain -dry-run -expires=1h -services=web dc2"
+        wait_for(f"the refusal {text}", lambda: text in shell(dry_run, 2))
+        assert "can be lost: yes" not in shell("causeway federation ready dc2 || true")
+
+    wait_until_drainable()
+    create("networking.k8s.io/v1", "NetworkPolicy", "deny", {"podSelector": {}, "policyTypes": ["Egress"]})
+    wait_for_refusal("dc2/default")
+    shell("causeway federation accept -finding=egress:dc2/default -reason=tested dc2")
+    wait_until_drainable()
+    DC2.kubectl("delete networkpolicy deny")
+
+    # The test stands in for the controller of AWS, which is installed after Causeway here.
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    definition = {
+        "group": "elbv2.k8s.aws",
+        "scope": "Namespaced",
+        "names": {"kind": "TargetGroupBinding", "plural": "targetgroupbindings"},
+        "versions": [{"name": "v1beta1", "served": True, "storage": True, "schema": schema}],
+    }
+    resource = "targetgroupbindings.elbv2.k8s.aws"
+    create("apiextensions.k8s.io/v1", "CustomResourceDefinition", resource, definition)
+    DC2.kubectl(f"wait --for=condition=established crd/{resource}")
+    create("elbv2.k8s.aws/v1beta1", "TargetGroupBinding", "web", {"serviceRef": {"name": "web"}, "targetType": "ip"})
+    DC2.expect_event("web", "Misconfigured", "load balancer")
+    wait_for_refusal("cannot move their local callers")
+    DC2.kubectl(f"delete crd {resource}")
+
+    # The database runs in dc1, and has no pod in dc2 yet.
+    DC1.create_service("db", {"selector": "app=web"})
+    pod = {"metadata": {"labels": {"app": "db"}}, "spec": {"containers": [{"name": "db", "image": "db"}]}}
+    create("apps/v1", "StatefulSet", "db", {"replicas": 0, "selector": {"matchLabels": {"app": "db"}}, "template": pod})
+    DC2.create_service("db", {"selector": "app=db"})
+    DC2.expect_event("db", "Misconfigured", "StatefulSet db")
+    assert not DC2.imported()
+    DC2.kubectl("annotate service db causeway/stateful=true")
+    wait_for("the failover", lambda: fetch(DC2.url("db")) == "dc1")
+    DC2.kubectl("delete service,statefulset db")
+    DC1.kubectl("delete service db")
+    settle()
+    wait_until_drainable()
+    return "egress policies and load balancers with pod targets refuse a drain; a StatefulSet stays local"
 
 
 def shares() -> str:

@@ -205,11 +205,15 @@ def drain() -> str:
                 cluster.deploy(f"version={os.getpid()}")
                 cluster.kubectl("apply -f web.yaml")
                 cluster.kubectl("apply --server-side -f web.yaml")
+                cluster.wait_for_pods()
+                cluster.accept_size()
             drained.wait_until_only("dc1")
+        assert shell("causeway federation drain -wait dc2").count("callers unknown") <= 1
         follow("Move the traffic back")
         traffic.wait_until_only("dc2")
         settle()
-    assert set(drained.answers()) == {"dc1"}, drained.answers()
+    # While the size is too large, dc1 passes some requests on to dc3.
+    assert "dc2" not in drained.answers(), drained.answers()
     return f"drain, upgrade of the application in both clusters, and return: {traffic.expect_no_failure()}"
 
 
@@ -252,7 +256,8 @@ def restarts() -> str:
 def annotations() -> str:
     DC1.create_service("typo", {"selector": "app: web"})
     DC1.create_service("thief", {"selector": "app=web", "name": "web"})
-    DC1.create_service("outside", {"export": "true", "policy": '{"Datacenters": ["dc2"], "HoldDown": "soon"}'})
+    policy = '{"Datacenters": ["dc2"], "HoldDown": "soon"}'
+    DC1.create_service("outside", {"export": "true", "machines": "dc2", "policy": policy})
     DC2.causeway(
         "/v1/catalog/register", {"Node": "vm", "Address": "192.0.2.1", "Service": {"Service": "outside", "Port": 80}}
     )
@@ -279,6 +284,9 @@ def annotations() -> str:
         traffic.wait_until_only("dc2")
     # The clusters have no load balancers, so the test assigns the address.
     DC2.kubectl("annotate --overwrite service web causeway/wan=LoadBalancer")
+    DC2.expect_event("web", "Misconfigured", "might be public")
+    assert "LoadBalancer" not in DC2.kubectl("get services")
+    DC2.kubectl("annotate service web causeway/wan-annotations={}")
     DC2.expect_event("web", "ExportFailed", "web-wan")
     status = '{"status": {"loadBalancer": {"ingress": [{"ip": "10.202.0.250"}]}}}'
     DC2.kubectl(f"patch service web-wan --subresource=status -p '{status}'")
@@ -296,7 +304,13 @@ def annotations() -> str:
     wait_for("the host name", lambda: "10.202.0.251" in DC1.imported())
     with Traffic(DC1.url()) as traffic:
         traffic.wait_until_only("dc2")
-    DC2.kubectl("annotate service web causeway/wan-")
+    # A selector that an operator sets during a failover stays, as it does at other times.
+    DC1.kubectl("""patch service web -p '{"spec": {"selector": {"track": "green"}}}'""")
+    DC1.expect_event("web", "Misconfigured", "kubectl-patch has set spec.selector")
+    time.sleep(3)
+    assert DC1.api("/api/v1/namespaces/default/services/web")["spec"]["selector"] == {"app": "web", "track": "green"}
+    DC1.kubectl("""patch service web -p '{"spec": {"selector": null}}'""")
+    DC2.kubectl("annotate service web causeway/wan- causeway/wan-annotations-")
     for cluster in DC1, DC2:
         cluster.kubectl("delete service fixed")
     wait_for("the deregistration", lambda: not any("fixed" in name for name in DC2.instances()))
@@ -314,14 +328,14 @@ def teams() -> str:
     # The standby instances are looked up once a minute.
     finding = "solo-cannot-be-drained-in-dc1"
     wait_for("the finding", lambda: finding in shell("causeway federation ready dc1", 2), seconds=120, interval=2)
-    DC1.expect_event("solo", "InstanceRejected", "namespace other")
+    DC1.expect_event("solo", "InstanceRejected", "Service other/mine")
     policy = '{"Datacenters": ["dc2", "dc1", "dc9"], "Weights": {"dc1": 0, "dc2": 100}, "HoldDown": "1s"}'
     DC2.kubectl(f"-n other annotate service mine causeway/policy='{policy}'")
     DC2.expect_event("mine", "PolicyNotApplied", "names dc9")
     DC1.expect_event("solo", "PolicyNotApplied", "other/mine in dc2")
     assert {fetch(DC1.url("solo")) for _ in range(10)} == {"dc1"}
 
-    DC1.kubectl("annotate service solo causeway/namespaces=other")
+    DC1.kubectl("annotate service solo causeway/namespaces=other/mine")
     wait_for("the trusted pods", lambda: fetch(DC1.url("solo")) == "dc2")
     wait_for("the end of the finding", lambda: not any("cannot-be-drained" in name for name in DC1.instances()))
     wait_for(
@@ -374,7 +388,8 @@ def usage(process: int) -> tuple[float, float]:
 
 def is_idle(request: str) -> bool:
     """Returns whether the controller also sends this request while nothing changes."""
-    return request.endswith("leases") or request.startswith("watch")
+    # The clusters have no TargetGroupBindings, which therefore cannot be watched.
+    return request.endswith(("leases", "targetgroupbindings")) or request.startswith("watch")
 
 
 def controller_has_paused() -> bool:
@@ -403,7 +418,7 @@ def scale() -> str:
     idle = Counter(requests[created:])
     assert all(map(is_idle, idle)), idle
     assert DC1.causeway("/v1/health/node/kubernetes-dc1") == checks
-    writes = sum(not it.endswith("leases") for it in requests[start:created])
+    writes = sum(not is_idle(it) for it in requests[start:created])
     return (
         f"{SERVICES} Services: {memory:.0f} MiB (before: {small:.0f}), {writes} requests to set them up; "
         f"idle for {IDLE_SECONDS} s: {(total - busy) / IDLE_SECONDS:.1%} of a core, {dict(idle)}"
@@ -422,6 +437,7 @@ SCENARIOS = (
     restarts,
     annotations,
     teams,
+    platforms.constraints,
     platforms.shares,
     platforms.autoscaler,
     outages.dead_controller,

@@ -31,8 +31,8 @@ acl:
 credentialsSecret: ""
 
 # Lets the servers test the connections to the instances in other datacenters (docs/failover/callers.md). Failover avoids a
-# path that fails, so network policies must admit the servers. List services without TCP in server.config.path_checks.exclude.
-pathChecks: false
+# path that fails, so network policies must admit the servers.
+pathChecks: true
 
 # For all pods of the chart.
 pods:

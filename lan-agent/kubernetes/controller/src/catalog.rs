@@ -1,4 +1,4 @@
-//! Reads regularly what this cluster has registered.
+//! Reads regularly what this cluster has registered, and keeps the metadata of its node current.
 //!
 //! The first read tells a new leader what exists. Later ones find what somebody else has changed, or
 //! what servers with new disks have lost.
@@ -16,8 +16,8 @@ use decisions::{
 use serde::Deserialize;
 use serde_json::json;
 use tokio::{
-    sync::mpsc,
-    time::{Instant, sleep},
+    sync::{mpsc, watch},
+    time::{Instant, timeout},
 };
 use tracing::warn;
 
@@ -33,6 +33,9 @@ const NODE_ADDRESS: &str = "kubernetes.invalid";
 
 /// The metadata with which a node names its lease.
 const LEASE_META: &str = "causeway-lease";
+
+/// The metadata that the readiness rule `egress` of the servers reads.
+const EGRESS_META: &str = "causeway-egress-policies";
 
 pub(crate) struct Snapshot {
     /// It contains all writes that had ended by this time.
@@ -53,16 +56,22 @@ struct Node {
     meta: Labels,
 }
 
-pub(crate) async fn run(context: Arc<Context>, snapshots: mpsc::Sender<Snapshot>) {
+pub(crate) async fn run(
+    context: Arc<Context>,
+    mut egress_namespaces: watch::Receiver<String>,
+    snapshots: mpsc::Sender<Snapshot>,
+) {
     let mut backoff = Backoff::default();
     loop {
-        let result = read(&context).await;
+        let namespaces = egress_namespaces.borrow_and_update().clone();
+        let result = read(&context, namespaces).await;
         backoff.record(&result);
         context.metrics.connected.store(result.is_ok().into(), Relaxed);
         match result {
             Ok(snapshot) => {
                 let Ok(()) = snapshots.send(snapshot).await else { return };
-                sleep(INTERVAL).await;
+                // The supervisor only drops the sender together with this task.
+                let _ = timeout(INTERVAL, egress_namespaces.changed()).await;
             }
             Err(error) => {
                 warn!(%error, "cannot read the catalog");
@@ -72,15 +81,22 @@ pub(crate) async fn run(context: Arc<Context>, snapshots: mpsc::Sender<Snapshot>
     }
 }
 
-async fn read(Context { causeway, rules, .. }: &Context) -> Result<Snapshot> {
+async fn read(
+    Context { causeway, rules, .. }: &Context,
+    egress_namespaces: String,
+) -> Result<Snapshot> {
     let begun_at = Instant::now();
     let node = names::catalog_node(&rules.datacenter);
     let found: NodeServices =
         causeway.get(&format!("/v1/catalog/node-services/{node}")).await?.value;
 
     // The lease has the name of the node, so the permission for the node covers it.
-    let mut meta = found.node.map(|node| node.meta).unwrap_or_default();
-    if meta.insert(LEASE_META.into(), node.clone()).as_ref() != Some(&node) {
+    let registered = found.node.map(|node| node.meta).unwrap_or_default();
+    let mut meta = registered.clone();
+    meta.insert(LEASE_META.into(), node.clone());
+    meta.insert(EGRESS_META.into(), egress_namespaces);
+    meta.retain(|name, value| name != EGRESS_META || !value.is_empty());
+    if meta != registered {
         let registration = json!({"Node": node, "Address": NODE_ADDRESS, "NodeMeta": meta});
         causeway.put("/v1/catalog/register", &registration).await?;
     }

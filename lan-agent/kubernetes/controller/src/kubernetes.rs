@@ -1,4 +1,4 @@
-//! Reads and writes Services, EndpointSlices and Nodes, in the compact form of `decisions::objects`.
+//! Reads and writes the objects of Kubernetes, in the compact form of `decisions::objects`.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -6,11 +6,12 @@ use decisions::{
     names::{CONTROLLER, SHARES_ANNOTATION},
     objects::{Labels, Node, Service},
     routing::Write,
+    settings,
 };
 use k8s_openapi::api::{core::v1 as core, discovery::v1 as discovery};
 use kube::{
     Api,
-    api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams},
+    api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, Patch, PatchParams},
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -48,6 +49,15 @@ impl Kubernetes {
             .map(|resource| Api::all_with(self.client.clone(), resource))
     }
 
+    /// Returns the API for all objects of one of `decisions::constraints::RESOURCES`.
+    pub(crate) fn constraints(
+        &self,
+        [group, version, kind, plural]: [&str; 4],
+    ) -> Api<DynamicObject> {
+        let kind = GroupVersionKind::gvk(group, version, kind);
+        Api::all_with(self.client.clone(), &ApiResource::from_gvk_with_plural(&kind, plural))
+    }
+
     pub(crate) async fn node(&self, name: &str) -> Result<Node> {
         compact(request(Api::all_with(self.client.clone(), &self.nodes).get(name)).await?)
     }
@@ -68,6 +78,7 @@ impl Kubernetes {
             Write::SetShares(shares) => {
                 self.merge(
                     service,
+                    CONTROLLER,
                     json!({"metadata": {"annotations": {SHARES_ANNOTATION: shares}}}),
                 )
                 .await
@@ -109,13 +120,19 @@ impl Kubernetes {
             "metadata": {"resourceVersion": service.metadata.resource_version},
             "spec": {"selector": labels},
         });
-        self.merge(service, patch).await
+        // Whoever writes a selector owns all of it. The end of a failover must not take it from its owner.
+        let manager = settings::competing_manager(service).unwrap_or(CONTROLLER);
+        self.merge(service, manager, patch).await
     }
 
     /// Unlike an apply, a merge patch cannot recreate a Service that has been deleted.
-    async fn merge(&self, Service { metadata, .. }: &Service, patch: Value) -> Result<()> {
-        let options =
-            PatchParams { field_manager: Some(CONTROLLER.into()), ..PatchParams::default() };
+    async fn merge(
+        &self,
+        Service { metadata, .. }: &Service,
+        manager: &str,
+        patch: Value,
+    ) -> Result<()> {
+        let options = PatchParams { field_manager: Some(manager.into()), ..PatchParams::default() };
         let api = self.api(&self.services, &metadata.namespace);
         request(api.patch(&metadata.name, &options, &Patch::Merge(patch))).await.map(drop)
     }

@@ -62,11 +62,11 @@ async fn reconcile(
     let datacenters: Vec<String> = causeway.get("/v1/catalog/datacenters").await?.value;
     let mut warnings = PolicyWarnings::new();
     for (key, policy) in wanted {
-        let WantedPolicy::Known { names, namespaces, text } = policy else { continue };
+        let WantedPolicy::Known { names, exporters, text } = policy else { continue };
         let mut warning = None;
         for name in names {
             let existing = by_name.get(name).copied();
-            warning = warning.or_else(|| existing?.foreign_origin(&rules.datacenter, namespaces));
+            warning = warning.or_else(|| existing?.foreign_origin(&rules.datacenter, exporters));
             let Some(text) = text else { continue };
             let decision = policy::decide(&rules.datacenter, key, name, text, existing);
             if let Err(cause) = write(causeway, decision).await {

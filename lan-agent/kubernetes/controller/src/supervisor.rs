@@ -11,7 +11,7 @@ use std::{
 };
 
 use decisions::{
-    cluster::{Change, Cluster, Scope},
+    cluster::{Cluster, Scope},
     evidence::{self, ExportStatus, STEP_DOWN_AGE},
     names::ObjectKey,
     policy::{WantedPolicies, WantedPolicy},
@@ -31,7 +31,7 @@ use crate::{
     error::{Error, Result},
     policies::{self, PolicyWarnings},
     renewal::Renewal,
-    watches::{Update, Watches},
+    watches::{self, Update, WATCHES},
     worker::{self, Input},
 };
 
@@ -50,6 +50,7 @@ pub(crate) struct Supervisor {
     cluster: Cluster,
     snapshot: Option<Arc<Snapshot>>,
     policies: watch::Sender<WantedPolicies>,
+    egress_namespaces: watch::Sender<String>,
     /// `None` until the resolvers have been reconciled once.
     policy_warnings: Option<PolicyWarnings>,
     workers: BTreeMap<ObjectKey, Worker>,
@@ -62,14 +63,14 @@ struct Worker {
 }
 
 struct Sources {
-    watches: Watches,
+    updates: mpsc::Receiver<(usize, Update)>,
     snapshots: mpsc::Receiver<Snapshot>,
     policy_sender: mpsc::Sender<PolicyWarnings>,
     policy_results: mpsc::Receiver<PolicyWarnings>,
     sweep: Interval,
     renewal: Renewal,
-    /// Of the Services, the slices and the nodes.
-    contacts: [Contact; 3],
+    /// By the number of the watch.
+    contacts: [Contact; WATCHES],
 }
 
 #[derive(Clone, Copy)]
@@ -93,6 +94,7 @@ impl Supervisor {
             cluster: Cluster::new(scope),
             snapshot: None,
             policies: watch::Sender::default(),
+            egress_namespaces: watch::Sender::default(),
             policy_warnings: None,
             workers: BTreeMap::new(),
             tasks: JoinSet::new(),
@@ -128,36 +130,44 @@ impl Supervisor {
     }
 
     async fn start(&mut self) -> Sources {
-        let mut watches = Watches::start(&self.context.kubernetes, &mut self.tasks);
-        self.cluster.update_services(first_list(&mut watches.services).await);
-        self.cluster.update_slices(first_list(&mut watches.slices).await);
-        self.cluster.update_nodes(first_list(&mut watches.nodes).await);
+        let mut updates = watches::start(&self.context.kubernetes, &mut self.tasks);
+        let mut is_listed = [false; WATCHES];
+        while is_listed.contains(&false) {
+            if let (number, Update::Changed(apply)) =
+                updates.recv().await.expect("a watch never ends")
+            {
+                apply(&mut self.cluster);
+                is_listed[number] = true;
+            }
+        }
+        self.publish_egress_namespaces();
         self.refresh(self.cluster.served_keys());
         self.refresh(self.cluster.keys());
 
         let now = self.context.now();
         let (snapshot_sender, snapshots) = mpsc::channel(1);
         let (policy_sender, policy_results) = mpsc::channel(1);
-        self.tasks.spawn(catalog::run(Arc::clone(&self.context), snapshot_sender));
+        let egress_namespaces = self.egress_namespaces.subscribe();
+        self.tasks.spawn(catalog::run(
+            Arc::clone(&self.context),
+            egress_namespaces,
+            snapshot_sender,
+        ));
         Sources {
-            watches,
+            updates,
             snapshots,
             policy_sender,
             policy_results,
             sweep: interval(SWEEP_INTERVAL),
             renewal: Renewal::new(Arc::clone(&self.context)),
-            contacts: [Contact { current_at: now, heard_at: now }; 3],
+            contacts: [Contact { current_at: now, heard_at: now }; WATCHES],
         }
     }
 
     async fn run_until(&mut self, sources: &mut Sources, is_done: fn(&Self, &Sources) -> bool) {
         while !is_done(self, sources) {
-            let Watches { services, slices, nodes } = &mut sources.watches;
-            let [services_contact, slices_contact, nodes_contact] = &mut sources.contacts;
             let affected = tokio::select! {
-                Some(update) = services.recv() => self.apply(update, services_contact, Cluster::update_services),
-                Some(update) = slices.recv() => self.apply(update, slices_contact, Cluster::update_slices),
-                Some(update) = nodes.recv() => self.apply(update, nodes_contact, Cluster::update_nodes),
+                Some((number, update)) = sources.updates.recv() => self.apply(update, &mut sources.contacts[number]),
                 Some(warnings) = sources.policy_results.recv() => {
                     let before = self.policy_warnings.replace(warnings.clone());
                     before.unwrap_or_default().into_keys().chain(warnings.into_keys()).collect()
@@ -168,6 +178,7 @@ impl Supervisor {
                 }
                 _ = sources.sweep.tick() => {
                     self.sweep();
+                    self.publish_egress_namespaces();
                     let may_renew = self.may_renew(sources.oldest(|contact| contact.current_at));
                     sources.renewal.advance(may_renew);
                     continue;
@@ -178,15 +189,10 @@ impl Supervisor {
     }
 
     /// Returns the Services whose view may have changed.
-    fn apply<T>(
-        &mut self,
-        update: Update<T>,
-        contact: &mut Contact,
-        change_cache: fn(&mut Cluster, Change<T>) -> BTreeSet<ObjectKey>,
-    ) -> BTreeSet<ObjectKey> {
+    fn apply(&mut self, update: Update, contact: &mut Contact) -> BTreeSet<ObjectKey> {
         contact.heard_at = self.context.now();
         match update {
-            Update::Changed(change) => change_cache(&mut self.cluster, change),
+            Update::Changed(apply) => apply(&mut self.cluster),
             Update::Listing => BTreeSet::new(),
             Update::Current => {
                 contact.current_at = contact.heard_at;
@@ -249,6 +255,13 @@ impl Supervisor {
         }
     }
 
+    fn publish_egress_namespaces(&self) {
+        let namespaces = self.cluster.egress_namespaces();
+        if *self.egress_namespaces.borrow() != namespaces {
+            self.egress_namespaces.send_replace(namespaces);
+        }
+    }
+
     fn sweep(&mut self) {
         self.workers.retain(|_, worker| {
             needs_worker(&worker.input.borrow()) || !worker.export.borrow().is_empty
@@ -260,14 +273,6 @@ impl Supervisor {
         let metrics = &self.context.metrics;
         metrics.services.store(count(|view| view.mode != Mode::Released), Relaxed);
         metrics.importing.store(count(ServiceView::is_importing), Relaxed);
-    }
-}
-
-async fn first_list<T>(updates: &mut mpsc::Receiver<Update<T>>) -> Change<T> {
-    loop {
-        if let Update::Changed(list) = updates.recv().await.expect("a watch never ends") {
-            return list;
-        }
     }
 }
 

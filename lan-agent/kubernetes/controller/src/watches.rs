@@ -1,16 +1,17 @@
-//! Watches all Services, EndpointSlices and Nodes, in the compact form of `decisions::objects`.
+//! Watches all Services, EndpointSlices, Nodes and constraints, in the compact form of `decisions`.
 //!
 //! A connection that has stalled looks like a cluster in which nothing happens, and the watcher of `kube`
 //! does not tell when it last heard from the API server. So each watch here asks the API server to end it
 //! after a few seconds, and the next one continues at the same version. A watch that ends in any other
 //! way is followed by a new list. So the view even stays current if no watch works at all.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use decisions::{
-    cluster::Change,
+    cluster::{Change, Cluster},
+    constraints,
     evidence::WATCH_DURATION,
-    objects::{EndpointSlice, Node, Service},
+    names::ObjectKey,
 };
 use futures::StreamExt;
 use kube::{
@@ -21,7 +22,7 @@ use serde::de::DeserializeOwned;
 use tokio::{
     sync::mpsc,
     task::JoinSet,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tracing::warn;
 
@@ -41,49 +42,61 @@ const PAGE_LEN: u32 = 500;
 /// The supervisor handles an update within microseconds.
 const QUEUE_LEN_MAX: usize = 256;
 
-pub(crate) enum Update<T> {
-    Changed(Change<T>),
+/// Services, EndpointSlices and Nodes. A cluster may lack the resources of the other watches.
+const REQUIRED_WATCHES: usize = 3;
+
+pub(crate) const WATCHES: usize = REQUIRED_WATCHES + constraints::RESOURCES.len();
+
+/// The Services whose view may have changed.
+type Affected = BTreeSet<ObjectKey>;
+
+type Apply<T> = dyn Fn(&mut Cluster, Change<T>) -> Affected + Send + Sync;
+
+pub(crate) enum Update {
+    Changed(Box<dyn FnOnce(&mut Cluster) -> Affected + Send>),
     /// A page of a list has arrived.
     Listing,
     /// All changes until now have been sent.
     Current,
 }
 
-/// Each queue begins with a list, and never ends.
-pub(crate) struct Watches {
-    pub(crate) services: mpsc::Receiver<Update<Service>>,
-    pub(crate) slices: mpsc::Receiver<Update<EndpointSlice>>,
-    pub(crate) nodes: mpsc::Receiver<Update<Node>>,
-}
-
 struct Watch<T> {
     api: Api<DynamicObject>,
-    updates: mpsc::Sender<Update<T>>,
+    /// The number of this watch, below [`WATCHES`].
+    number: usize,
+    updates: mpsc::Sender<(usize, Update)>,
+    apply: Arc<Apply<T>>,
     /// Where the next watch continues; `None` if a list is needed.
     version: Option<String>,
 }
 
-impl Watches {
-    pub(crate) fn start(kubernetes: &Kubernetes, tasks: &mut JoinSet<()>) -> Self {
-        let [services, slices, nodes] = kubernetes.watched();
-        Self {
-            services: spawn(services, tasks),
-            slices: spawn(slices, tasks),
-            nodes: spawn(nodes, tasks),
-        }
-    }
-}
-
-fn spawn<T: DeserializeOwned + Send + Sync + 'static>(
-    api: Api<DynamicObject>,
+/// Returns the updates with the numbers of their watches. Each watch begins with a list, and never ends.
+pub(crate) fn start(
+    kubernetes: &Kubernetes,
     tasks: &mut JoinSet<()>,
-) -> mpsc::Receiver<Update<T>> {
+) -> mpsc::Receiver<(usize, Update)> {
     let (updates, receiver) = mpsc::channel(QUEUE_LEN_MAX);
-    tasks.spawn(Watch { api, updates, version: None }.run());
+    let [services, slices, nodes] = kubernetes.watched();
+    tasks.spawn(Watch::new(services, 0, &updates, Cluster::update_services).run());
+    tasks.spawn(Watch::new(slices, 1, &updates, Cluster::update_slices).run());
+    tasks.spawn(Watch::new(nodes, 2, &updates, Cluster::update_nodes).run());
+    for (number, resource @ [group, ..]) in (REQUIRED_WATCHES..).zip(constraints::RESOURCES) {
+        let apply = move |cluster: &mut Cluster, change| cluster.update_constraints(group, change);
+        tasks.spawn(Watch::new(kubernetes.constraints(resource), number, &updates, apply).run());
+    }
     receiver
 }
 
-impl<T: DeserializeOwned> Watch<T> {
+impl<T: DeserializeOwned + Send + 'static> Watch<T> {
+    fn new(
+        api: Api<DynamicObject>,
+        number: usize,
+        updates: &mpsc::Sender<(usize, Update)>,
+        apply: impl Fn(&mut Cluster, Change<T>) -> Affected + Send + Sync + 'static,
+    ) -> Self {
+        Self { api, number, updates: updates.clone(), apply: Arc::new(apply), version: None }
+    }
+
     async fn run(mut self) {
         let mut backoff = Backoff::default();
         loop {
@@ -99,7 +112,18 @@ impl<T: DeserializeOwned> Watch<T> {
     async fn follow(&mut self) -> Result<()> {
         let version = match self.version.take() {
             Some(version) => version,
-            None => self.list().await?,
+            None => match self.list().await {
+                // The cluster does not have this custom resource, but may get it later.
+                Err(Error::KubernetesRejected { code: 404, .. })
+                    if self.number >= REQUIRED_WATCHES =>
+                {
+                    self.send_change(Change::Listed(Vec::new())).await;
+                    self.send(Update::Current).await;
+                    sleep(WATCH_DURATION).await;
+                    return Ok(());
+                }
+                listed => listed?,
+            },
         };
         self.version = Some(self.watch(version).await?);
         self.send(Update::Current).await;
@@ -118,7 +142,7 @@ impl<T: DeserializeOwned> Watch<T> {
 
             options.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             if options.continue_token.is_none() {
-                self.send(Update::Changed(Change::Listed(objects))).await;
+                self.send_change(Change::Listed(objects)).await;
                 self.send(Update::Current).await;
                 return Ok(page.metadata.resource_version.unwrap_or_default());
             }
@@ -150,7 +174,7 @@ impl<T: DeserializeOwned> Watch<T> {
                     }
                 };
             version = object.resource_version().unwrap_or(version);
-            self.send(Update::Changed(change(compact(object)?))).await;
+            self.send_change(change(compact(object)?)).await;
         }
 
         if began.elapsed() < WATCH_DURATION / 2 {
@@ -159,8 +183,13 @@ impl<T: DeserializeOwned> Watch<T> {
         Ok(version)
     }
 
-    async fn send(&self, update: Update<T>) {
+    async fn send_change(&self, change: Change<T>) {
+        let apply = Arc::clone(&self.apply);
+        self.send(Update::Changed(Box::new(move |cluster| apply(cluster, change)))).await;
+    }
+
+    async fn send(&self, update: Update) {
         // The supervisor only drops the receiver together with this task.
-        let _closed = self.updates.send(update).await;
+        let _closed = self.updates.send((self.number, update)).await;
     }
 }

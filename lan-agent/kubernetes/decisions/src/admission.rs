@@ -1,8 +1,9 @@
 //! Decides which instances of an answer may get the traffic of a port.
 //!
 //! Whoever can register an instance can put any address into an answer, so only addresses in the allowed
-//! networks are imported. Any namespace of another cluster can export pods under any name, so only pods
-//! of the Service's own namespace, and of the namespaces that it lists, are imported.
+//! networks are imported. Any Service of another cluster can export pods under any name, and without ACLs any
+//! pod can register itself. So a Service only imports the pods of the Service with the same namespace and name,
+//! and what its annotations list.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,9 +50,13 @@ pub type Rejections = BTreeMap<String, String>;
 #[derive(Debug, thiserror::Error)]
 enum Rejection {
     #[error(
-        "it is a pod in the namespace {0}: if you trust that namespace, list it in causeway/namespaces"
+        "it is a pod of the Service {0}: if you trust that Service, list it in causeway/namespaces"
     )]
-    Namespace(String),
+    OtherService(ObjectKey),
+    #[error(
+        "no Service has exported it: if you trust the machines of that datacenter, list it in causeway/machines"
+    )]
+    NotExported,
     #[error(
         "its Service has no WAN address yet: if this lasts, read the Events of the Service there"
     )]
@@ -102,10 +107,14 @@ impl Admission<'_> {
     }
 
     fn check(&self, entry: &Entry, answer: &Answer) -> Result<Vec<SocketAddr>, Rejection> {
-        if let Some(ObjectKey { namespace, .. }) = entry.exported_by()
-            && !self.settings.namespaces.contains(&namespace)
-        {
-            return Err(Rejection::Namespace(namespace));
+        match entry.exported_by() {
+            Some(exporter) if !self.settings.exporters.contains(&exporter) => {
+                return Err(Rejection::OtherService(exporter));
+            }
+            None if !self.settings.machines.contains(&entry.node.datacenter) => {
+                return Err(Rejection::NotExported);
+            }
+            Some(_) | None => {}
         }
         if entry.host() == PENDING_ADDRESS {
             return Err(Rejection::PendingAddress);

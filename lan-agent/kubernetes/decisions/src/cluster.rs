@@ -13,12 +13,16 @@ use std::{
 
 use crate::{
     companions,
+    constraints::{Constraint, Constraints},
     export::Catalog,
     names::{COMPANION_LABEL, ObjectKey, SERVICE_NAME_LABEL},
     objects::{EndpointSlice, Labels, Node, Service, ServiceKind},
     settings::{self, Settings},
     view::{Mode, ServiceView},
 };
+
+const POD_LOAD_BALANCER: &str = "the Service cannot be drained, because a cloud's load balancer sends traffic \
+    directly to its pods and skips remote endpoints: give the load balancer a Service of its own, or node targets";
 
 #[derive(Debug)]
 pub enum Change<T> {
@@ -67,6 +71,7 @@ pub struct Cluster {
     slices: BTreeMap<ObjectKey, BTreeMap<String, Arc<EndpointSlice>>>,
     service_of_slice: BTreeMap<ObjectKey, ObjectKey>,
     node_addresses: BTreeMap<String, String>,
+    constraints: Constraints,
     last_valid: BTreeMap<ObjectKey, Settings>,
     /// The last selector that each Service has had. It stands in for an annotation with a typing error.
     last_selectors: BTreeMap<ObjectKey, Labels>,
@@ -156,6 +161,25 @@ impl Cluster {
         if has_changed { self.keys() } else { BTreeSet::new() }
     }
 
+    pub fn update_constraints(
+        &mut self,
+        group: &'static str,
+        change: Change<Constraint>,
+    ) -> BTreeSet<ObjectKey> {
+        let namespaces = self.constraints.update(group, change);
+        self.services.keys().filter(|key| namespaces.contains(&key.namespace)).cloned().collect()
+    }
+
+    /// Returns the namespaces with egress policies as the servers read them. They only matter while Services
+    /// take part.
+    pub fn egress_namespaces(&self) -> String {
+        if self.scope == Scope::Nothing {
+            String::new()
+        } else {
+            self.constraints.egress_namespaces()
+        }
+    }
+
     /// Gives each name to the Service that had it before the controller started.
     pub fn restore_names(&mut self, catalog: &Catalog) {
         self.are_names_restored = true;
@@ -208,9 +232,13 @@ impl Cluster {
                 if view.is_in_scope { Mode::Frozen(selector) } else { Mode::LocalOnly(selector) };
             last_valid.or_else(|| companions::last_valid(&service, view.local.as_ref()?))
         });
-        let Some(settings) = settings else { return };
+        let Some(mut settings) = settings else { return };
         self.last_valid.insert(view.key.clone(), settings.clone());
         view.warnings.extend(settings::warnings(&service));
+        settings.has_pod_load_balancer = self.constraints.has_pod_load_balancer(&service);
+        if settings.has_pod_load_balancer && settings.selector.is_some() {
+            view.warnings.push(POD_LOAD_BALANCER.into());
+        }
 
         let unchanged_claim =
             earlier_claim.filter(|(annotations, _)| *annotations == settings.annotations);
@@ -223,7 +251,8 @@ impl Cluster {
             return;
         }
 
-        let refusal = self.refusal(view, &settings).or(conflict.as_ref().map(NameConflict::advice));
+        let refusal =
+            self.refusal(view, &service, &settings).or(conflict.as_ref().map(NameConflict::advice));
         if let Some(conflict) = conflict.filter(|conflict| conflict.is_across_namespaces(&view.key))
         {
             self.claimants.insert(view.key.clone(), (settings.annotations.clone(), conflict));
@@ -236,7 +265,12 @@ impl Cluster {
         view.warnings.extend(refusal.map(|reason| format!("not exported, because {reason}")));
     }
 
-    fn refusal(&self, view: &ServiceView, settings: &Settings) -> Option<String> {
+    fn refusal(
+        &self,
+        view: &ServiceView,
+        service: &Service,
+        settings: &Settings,
+    ) -> Option<String> {
         if !view.is_in_scope && self.scope != Scope::Nothing {
             return Some("its namespace is not allowed: add it to controller.namespaces".into());
         }
@@ -246,7 +280,13 @@ impl Cluster {
             let name = &other.metadata.name;
             return Some(format!("the controller needs the name {name}: rename that Service"));
         }
-        None
+
+        let selector = settings.selector.as_ref().unwrap_or(&service.spec.selector);
+        let stateful_set = self.constraints.stateful_set(&view.key.namespace, selector);
+        stateful_set.filter(|_| !settings.allows_stateful).map(|name| format!(
+            "the pods of the StatefulSet {name} could join their peers in another cluster: if they do not \
+             find each other through this Service, add causeway/stateful: \"true\""
+        ))
     }
 
     fn name_conflict(

@@ -6,7 +6,7 @@
 
 use crate::{
     names::{self, COMPANION_LABEL, DETACHED_LABEL, ObjectKey},
-    objects::{Service, ServicePort, ServiceSpec},
+    objects::{Service, ServiceKind, ServicePort, ServiceSpec},
     settings::Settings,
 };
 
@@ -42,11 +42,17 @@ pub fn last_valid(service: &Service, local: &Service) -> Option<Settings> {
     Settings::parse(&earlier).ok()?
 }
 
+/// Returns no load balancer until the user has stated its annotations, because clouds make it public by default.
 pub fn wan(service: &Service, settings: &Settings) -> Option<Service> {
     let mut wan = companion(service, settings, wan_name(&service.metadata.key()));
     wan.spec.kind = settings.wan?;
-    let fingerprint = names::fingerprint(&format!("{:?}", settings.wan_annotations));
-    wan.metadata.annotations.clone_from(&settings.wan_annotations);
+    if wan.spec.kind == ServiceKind::LoadBalancer {
+        settings.wan_annotations.as_ref()?;
+        wan.spec.load_balancer_source_ranges.clone_from(&service.spec.load_balancer_source_ranges);
+    }
+
+    wan.metadata.annotations = settings.wan_annotations.clone().unwrap_or_default();
+    let fingerprint = names::fingerprint(&format!("{:?}", wan.metadata.annotations));
     wan.metadata.annotations.insert(FINGERPRINT_ANNOTATION.into(), fingerprint);
     Some(wan)
 }
@@ -58,6 +64,7 @@ pub fn is_current(existing: &Service, wanted: &Service) -> bool {
     existing.spec.kind == wanted.spec.kind
         && existing.spec.selector == wanted.spec.selector
         && existing.spec.publish_not_ready_addresses == wanted.spec.publish_not_ready_addresses
+        && existing.spec.load_balancer_source_ranges == wanted.spec.load_balancer_source_ranges
         && ports(existing) == wanted.spec.ports
         && existing.metadata.owner_references == wanted.metadata.owner_references
         && [FINGERPRINT_ANNOTATION, LAST_VALID_ANNOTATION].into_iter().all(is_equal)

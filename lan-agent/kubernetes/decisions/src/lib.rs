@@ -15,6 +15,7 @@ pub mod admission;
 pub mod answer;
 pub mod cluster;
 pub mod companions;
+pub mod constraints;
 pub mod election;
 pub mod evidence;
 pub mod export;

@@ -47,6 +47,12 @@ impl fmt::Display for ObjectKey {
     }
 }
 
+/// Tells whether an annotation of a Service shows a load balancer of GKE or AWS whose targets are pods.
+pub(crate) fn asks_for_pod_targets(annotation: &str, value: &str) -> bool {
+    annotation == "cloud.google.com/neg-status"
+        || (annotation.ends_with("target-type") && value == "ip")
+}
+
 /// Returns the node in the catalog that has all instances of a cluster.
 pub fn catalog_node(datacenter: &str) -> String {
     format!("kubernetes-{datacenter}")

@@ -17,7 +17,7 @@ pub struct Metadata {
     pub name: String,
     pub namespace: String,
     pub labels: Labels,
-    #[serde(deserialize_with = "own_annotations")]
+    #[serde(deserialize_with = "used_annotations")]
     pub annotations: Labels,
     pub owner_references: Vec<Owner>,
     #[serde(skip_serializing)]
@@ -60,6 +60,8 @@ pub struct ServiceSpec {
     pub cluster_ip: String,
     pub ip_families: Vec<AddressType>,
     pub publish_not_ready_addresses: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub load_balancer_source_ranges: Vec<String>,
     #[serde(skip_serializing)]
     pub internal_traffic_policy: String,
     #[serde(skip_serializing)]
@@ -203,7 +205,7 @@ impl Service {
     /// Returns the annotations with which its owner asks for Causeway.
     pub fn settings(&self) -> Labels {
         let mut annotations = self.metadata.annotations.clone();
-        annotations.remove(names::SHARES_ANNOTATION);
+        annotations.retain(|name, _| name.starts_with(names::ANNOTATION_PREFIX));
         annotations
     }
 
@@ -213,6 +215,10 @@ impl Service {
 
     pub fn is_detached(&self) -> bool {
         self.spec.selector.contains_key(names::DETACHED_LABEL)
+    }
+
+    pub fn has_cluster_ip(&self) -> bool {
+        self.spec.kind != ServiceKind::ExternalName && self.spec.cluster_ip != "None"
     }
 
     /// Returns the metadata of an object that Kubernetes deletes together with this Service.
@@ -254,12 +260,14 @@ pub fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
     Ok(Option::deserialize(input)?.unwrap_or_default())
 }
 
-fn own_annotations<'de, D: Deserializer<'de>>(input: D) -> Result<Labels, D::Error> {
-    let mut own = Labels::deserialize(input)?;
-    own.retain(|name, _| {
-        name.starts_with(names::ANNOTATION_PREFIX) || name == names::SHARES_ANNOTATION
+fn used_annotations<'de, D: Deserializer<'de>>(input: D) -> Result<Labels, D::Error> {
+    let mut annotations = Labels::deserialize(input)?;
+    annotations.retain(|name, value| {
+        name.starts_with(names::ANNOTATION_PREFIX)
+            || name == names::SHARES_ANNOTATION
+            || names::asks_for_pod_targets(name, value)
     });
-    Ok(own)
+    Ok(annotations)
 }
 
 fn selector_manager<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {

@@ -45,8 +45,8 @@ pub type WantedPolicies = BTreeMap<ObjectKey, WantedPolicy>;
 pub enum WantedPolicy {
     Known {
         names: Vec<String>,
-        /// The namespaces whose Services may set its policy from another cluster.
-        namespaces: Vec<String>,
+        /// The Services that may set its policy from another cluster.
+        exporters: Vec<ObjectKey>,
         /// `None` for the default policy.
         text: Option<String>,
     },
@@ -139,12 +139,11 @@ pub fn unknown_datacenter(text: &str, known: &[String]) -> Option<String> {
 }
 
 impl Resolver {
-    /// Returns a warning if a Service outside of `namespaces` has set this policy from another cluster.
-    pub fn foreign_origin(&self, datacenter: &str, namespaces: &[String]) -> Option<String> {
+    /// Returns a warning if a Service other than the `exporters` has set this policy from another cluster.
+    pub fn foreign_origin(&self, datacenter: &str, exporters: &[ObjectKey]) -> Option<String> {
         let Origin { datacenter: origin, service, .. } = &self.meta;
-        let is_foreign =
-            origin != datacenter && !namespaces.contains(&ObjectKey::parse(service)?.namespace);
-        is_foreign.then(|| format!("the Service {service} in {origin} has set the policy of {}: rename one of the Services, or list its namespace in causeway/namespaces", self.name))
+        let is_foreign = origin != datacenter && !exporters.contains(&ObjectKey::parse(service)?);
+        is_foreign.then(|| format!("the Service {service} in {origin} has set the policy of {}: rename one of the Services, or list that Service in causeway/namespaces", self.name))
     }
 
     /// Tells whether this cluster has written the resolver, and no longer asks for it.
@@ -165,7 +164,7 @@ impl WantedPolicy {
         match &view.mode {
             Mode::Active(settings) => Some(Self::Known {
                 names: view.names(),
-                namespaces: settings.namespaces.clone(),
+                exporters: settings.exporters.clone(),
                 text: settings.policy.clone(),
             }),
             Mode::Frozen(_) => Some(Self::Unknown),

@@ -4,24 +4,41 @@
 //! a warning, and a policy is checked when it is written, so that neither stops a failover.
 
 use crate::{
-    names::{ANNOTATION_PREFIX, NAME_LEN_MAX},
+    names::{ANNOTATION_PREFIX, DETACHED_LABEL, NAME_LEN_MAX, ObjectKey},
     objects::{Labels, Service, ServiceKind, ServicePort},
 };
 
-const ANNOTATIONS: [&str; 7] =
-    ["selector", "export", "name", "namespaces", "policy", "wan", "wan-annotations"];
+const ANNOTATIONS: [&str; 9] = [
+    "selector",
+    "export",
+    "name",
+    "namespaces",
+    "machines",
+    "stateful",
+    "policy",
+    "wan",
+    "wan-annotations",
+];
+
+const BOOLEAN: &str = "\"true\" or \"false\"";
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Settings {
     /// The name in the catalog.
     pub name: String,
-    /// The namespaces in other clusters whose pods may get its traffic, beginning with its own.
-    pub namespaces: Vec<String>,
+    /// The Services in other clusters whose pods may get its traffic, beginning with its own key.
+    pub exporters: Vec<ObjectKey>,
+    /// The datacenters whose instances may get its traffic although no Service has exported them.
+    pub machines: Vec<String>,
+    /// Whether it may take part although its pods belong to a StatefulSet.
+    pub allows_stateful: bool,
+    /// Whether a cloud's load balancer needs the local pods among its endpoints. [`crate::cluster`] sets this.
+    pub has_pod_load_balancer: bool,
     /// `None` if the controller does not own the selector of the Service.
     pub selector: Option<Labels>,
     /// The type of the companion through which other datacenters connect; `None` for pod addresses.
     pub wan: Option<ServiceKind>,
-    pub wan_annotations: Labels,
+    pub wan_annotations: Option<Labels>,
     pub policy: Option<String>,
     /// The annotations from which these settings were read.
     pub annotations: Labels,
@@ -45,7 +62,7 @@ impl Settings {
     /// Returns `None` if the Service does not ask for Causeway.
     pub fn parse(service: &Service) -> Result<Option<Self>, SettingsError> {
         let spec = &service.spec;
-        let export = read(service, "export", "\"true\" or \"false\"", |text| text.parse().ok())?;
+        let export = read(service, "export", BOOLEAN, |text| text.parse().ok())?;
         let selector =
             read(service, "selector", "labels such as app=web,tier=front", parse_labels)?;
         match (export, &selector) {
@@ -55,7 +72,7 @@ impl Settings {
             (None, None) => return Err(SettingsError::NotEnabled),
             (Some(true), _) | (None, Some(_)) => {}
         }
-        if spec.kind == ServiceKind::ExternalName || spec.cluster_ip == "None" {
+        if !service.has_cluster_ip() {
             return Err(SettingsError::NoClusterIp);
         }
         let wan = read(service, "wan", "NodePort or LoadBalancer", |text| match text {
@@ -74,18 +91,34 @@ impl Settings {
             read(service, "name", "up to 63 lower-case letters, digits and dashes", |text| {
                 parse_name(text)
             })?;
-        let mut namespaces = vec![service.metadata.namespace.clone()];
-        let listed: Option<Vec<String>> =
-            read(service, "namespaces", "names such as shop-eu,shop-us", |text| {
-                text.split(',').map(|name| parse_name(name.trim())).collect()
-            })?;
-        namespaces.extend(listed.unwrap_or_default());
+        let exporters: Option<Vec<ObjectKey>> = read(
+            service,
+            "namespaces",
+            "namespaces or Services, such as shop-eu,shop-us/web",
+            |text| {
+                text.split(',')
+                    .map(|item| parse_exporter(item.trim(), &service.metadata.name))
+                    .collect()
+            },
+        )?;
+        let machines = read(service, "machines", "datacenters such as dc3,dc4", |text| {
+            let names = text.split(',').map(str::trim);
+            names.map(|name| is_word(name, "-_").then(|| name.to_lowercase())).collect()
+        })?;
+        let allows_stateful = read(service, "stateful", BOOLEAN, |text| text.parse().ok())?;
+
         Ok(Some(Self {
             name: name.unwrap_or_else(|| default_name(service)),
-            namespaces,
+            exporters: [service.metadata.key()]
+                .into_iter()
+                .chain(exporters.into_iter().flatten())
+                .collect(),
+            machines: machines.unwrap_or_default(),
+            allows_stateful: allows_stateful.unwrap_or(false),
+            has_pod_load_balancer: false,
             selector: selector.filter(|_| competing_manager(service).is_none()),
             wan,
-            wan_annotations: wan_annotations.unwrap_or_default(),
+            wan_annotations,
             policy: annotation(service, "policy").map(str::to_owned),
             annotations: service.settings(),
         }))
@@ -103,7 +136,9 @@ impl Settings {
 
     /// Tells whether the controller can take the local endpoints out of the Service.
     pub fn can_detach(&self, service: &Service) -> bool {
-        self.selector.is_some() && routing_obstacle(service).is_none()
+        self.selector.is_some()
+            && !self.has_pod_load_balancer
+            && routing_obstacle(service).is_none()
     }
 }
 
@@ -122,6 +157,15 @@ pub fn warnings(service: &Service) -> Vec<String> {
              spec.selector: remove spec.selector from the manifest"
         ));
     }
+    if annotation(service, "wan") == Some("LoadBalancer")
+        && annotation(service, "wan-annotations").is_none()
+    {
+        warnings.push(
+            "the load balancer for causeway/wan is not created, because it might be public: set \
+             causeway/wan-annotations to the annotations that make it internal, or to {}"
+                .into(),
+        );
+    }
     warnings.extend(routing_obstacle(service).map(str::to_owned));
     warnings
 }
@@ -132,10 +176,13 @@ pub(crate) fn selector(service: &Service) -> Option<Labels> {
 }
 
 /// Returns who would get a conflict, or undo a drain, if the controller changed the selector. A detached
-/// selector is always the controller's, even if another program has restored it from a backup.
-fn competing_manager(service: &Service) -> Option<&str> {
-    let is_set = !service.spec.selector.is_empty() && !service.is_detached();
-    service.metadata.selector_manager.as_deref().filter(|_| is_set)
+/// selector with the labels of the annotation is the controller's, even if another program has restored it
+/// from a backup.
+pub fn competing_manager(service: &Service) -> Option<&str> {
+    let mut labels = service.spec.selector.clone();
+    let is_restored = labels.remove(DETACHED_LABEL).is_some()
+        && annotation(service, "selector").and_then(parse_labels).is_none_or(|own| own == labels);
+    service.metadata.selector_manager.as_deref().filter(|_| !labels.is_empty() && !is_restored)
 }
 
 fn routing_obstacle(Service { spec, .. }: &Service) -> Option<&'static str> {
@@ -174,6 +221,12 @@ fn read<T>(
 
 fn parse_name(text: &str) -> Option<String> {
     (is_word(text, "-") && text == text.to_lowercase()).then(|| text.to_owned())
+}
+
+/// Reads `NAMESPACE/SERVICE`, or `NAMESPACE` for the Service with the name `own_name`.
+fn parse_exporter(text: &str, own_name: &str) -> Option<ObjectKey> {
+    let (namespace, name) = text.split_once('/').unwrap_or((text, own_name));
+    Some(ObjectKey { namespace: parse_name(namespace)?, name: parse_name(name)? })
 }
 
 fn parse_labels(text: &str) -> Option<Labels> {

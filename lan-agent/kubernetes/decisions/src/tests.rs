@@ -1,6 +1,7 @@
 //! Tests the decisions together, from the JSON of the API server to the writes.
 
 mod annotations;
+mod constraints;
 
 use std::time::Duration;
 
@@ -249,19 +250,37 @@ fn ports_in_another_order_are_not_mixed_up() {
 fn pods_of_another_namespace_get_traffic_only_if_the_service_lists_it() {
     let mut fixture = Fixture::new();
     let mut answer = remote();
-    answer[0].service.record.id = "shop/mine/web/10.2.0.1:8080".into();
+    answer[0].service.record.id = "shop/web/web/10.2.0.1:8080".into();
     assert!(fixture.step(&answer).is_empty());
-    assert!(fixture.import(&answer).unwrap().rejections["dc2"].contains("namespace shop"));
+    assert!(fixture.import(&answer).unwrap().rejections["dc2"].contains("Service shop/web"));
     fixture.annotate("namespaces", "other, shop");
     assert_eq!(fixture.step(&answer), ["apply slice", "detach", "apply companion"]);
 }
 
 #[test]
-fn the_id_of_a_virtual_machine_is_not_read_as_a_namespace() {
+fn pods_of_another_service_get_traffic_only_if_the_service_lists_it() {
+    let mut fixture = Fixture::new();
     let mut answer = remote();
-    answer[0].node.node = "vm".into();
-    answer[0].service.record.id = "shop/web".into();
-    assert_eq!(Fixture::new().step(&answer), ["apply slice", "detach"]);
+    answer[0].service.record.id = "default/api/web/10.2.0.1:8080".into();
+    assert!(fixture.step(&answer).is_empty());
+    fixture.annotate("namespaces", "default/api");
+    assert!(fixture.import(&answer).unwrap().detach);
+}
+
+#[test]
+fn an_instance_that_no_service_exports_gets_traffic_only_from_a_listed_datacenter() {
+    for (datacenter, address) in [("dc1", "10.1.0.9"), ("dc2", "10.2.0.9")] {
+        let mut fixture = Fixture::new();
+        let mut answer = [entry(datacenter, address)];
+        answer[0].node.node = "vm".into();
+        fixture.annotate("machines", "dc3");
+        let import = fixture.import(&answer).unwrap();
+        assert!(import.slices.is_empty());
+        assert!(import.rejections[datacenter].contains("causeway/machines"));
+
+        fixture.annotate("machines", &format!("dc3, {datacenter}"));
+        assert_eq!(addresses(&fixture.import(&answer).unwrap()), [address]);
+    }
 }
 
 #[test]
@@ -328,6 +347,36 @@ fn a_selector_of_another_program_is_never_changed() {
 }
 
 #[test]
+fn a_selector_that_is_changed_during_a_failover_stays() {
+    let mut fixture = Fixture::drained();
+    fixture.service.metadata.selector_manager = Some("kubectl-patch".into());
+    assert!(fixture.step(&remote()).is_empty(), "a restored backup changes nothing");
+
+    fixture.service.spec.selector.insert("app".into(), "green".into());
+    assert_eq!(fixture.step(&remote()), ["attach"]);
+    assert_eq!(fixture.service.spec.selector["app"], "green");
+    assert!(fixture.view().warnings[0].contains("kubectl-patch has set spec.selector"));
+}
+
+#[test]
+fn a_load_balancer_needs_stated_annotations_and_inherits_the_source_ranges() {
+    let mut fixture = Fixture::new();
+    fixture.annotate("wan", "LoadBalancer");
+    fixture.step(&[]);
+    assert_eq!(fixture.view().wan, None);
+    assert!(fixture.view().warnings[0].contains("causeway/wan-annotations"));
+
+    fixture.annotate("wan-annotations", r#"{"scheme": "internal"}"#);
+    for range in ["10.0.0.0/8", "10.2.0.0/16"] {
+        fixture.service.spec.load_balancer_source_ranges = vec![range.into()];
+        fixture.step(&[]);
+        let wan = json!(*fixture.view().wan.unwrap());
+        assert_eq!(wan["spec"]["loadBalancerSourceRanges"], json!([range]));
+        assert_eq!(wan["metadata"]["annotations"]["scheme"], "internal");
+    }
+}
+
+#[test]
 fn a_local_traffic_policy_keeps_the_pods_attached() {
     let mut fixture = Fixture::new();
     fixture.service.spec.external_traffic_policy = "Local".into();
@@ -387,12 +436,14 @@ fn large_exports_fit_into_transactions_and_delete_last() {
 }
 
 #[test]
-fn a_headless_service_gets_its_selector() {
+fn a_headless_service_only_gets_its_selector() {
     let mut fixture = Fixture::new();
     fixture.cluster = Cluster::default();
     fixture.service.spec.selector.clear();
     fixture.service.spec.cluster_ip = "None".into();
     assert_eq!(fixture.step(&[]), ["attach"]);
+    fixture.set_endpoints("web", pod(json!({})));
+    assert_eq!(fixture.export(), Some(Instances::new()), "it cannot block drains");
 }
 
 #[test]
@@ -437,6 +488,7 @@ fn a_share_below_half_a_pod_moves_nothing_and_says_so() {
 fn a_load_balancer_with_only_a_host_name_is_exported_and_imported() {
     let mut fixture = Fixture::new();
     fixture.annotate("wan", "LoadBalancer");
+    fixture.annotate("wan-annotations", "{}");
     fixture.step(&[]);
     let mut wan = Service::clone(&fixture.view().wan.unwrap());
     wan.status = parse(json!({"loadBalancer": {"ingress": [{"hostname": "balancer.example"}]}}));

@@ -104,10 +104,12 @@ impl ServiceView {
                 (self.is_blocked || !settings.can_detach(service))
                     && self.pod_slices.iter().flatten().any(has_endpoints)
             }
-            // Each Service that is annotated but not served has a warning with the reason.
+            // Each Service that is annotated but not served has a warning with the reason. A headless one can
+            // never be served, so it counts like a Service without annotations.
             None => {
                 self.is_in_scope
                     && !self.warnings.is_empty()
+                    && self.service.as_ref().is_some_and(|service| service.has_cluster_ip())
                     && self.slices.iter().any(has_endpoints)
             }
         }

@@ -10,6 +10,9 @@ fn invalid_annotations_say_what_to_write() {
         ("name", "a/b"),
         ("name", "Web"),
         ("namespaces", "a b"),
+        ("namespaces", "a/b/c"),
+        ("machines", "dc3,"),
+        ("stateful", "yes"),
         ("wan", "ClusterIP"),
     ];
     for (name, value) in selectors.map(|it| ("selector", it)).into_iter().chain(others) {
@@ -171,10 +174,8 @@ fn a_policy_without_targets_says_what_to_add() {
 fn a_policy_from_another_namespace_is_reported() {
     let origin = json!({"kubernetes-datacenter": "dc2", "kubernetes-service": "shop/mine"});
     let resolver: Resolver = parse(json!({"Name": "web", "Meta": origin}));
-    assert!(
-        resolver.foreign_origin("dc1", &["default".into()]).unwrap().contains("shop/mine in dc2")
-    );
-    assert_eq!(resolver.foreign_origin("dc1", &["default".into(), "shop".into()]), None);
+    assert!(resolver.foreign_origin("dc1", &[key("web")]).unwrap().contains("shop/mine in dc2"));
+    assert_eq!(resolver.foreign_origin("dc1", &[ObjectKey::parse("shop/mine").unwrap()]), None);
     assert_eq!(parse::<Resolver>(json!({"Name": "web"})).foreign_origin("dc1", &[]), None);
 }
 

@@ -3,6 +3,8 @@
 //!
 //! The previous release must be able to read what this one writes, during a rolling upgrade and after going back.
 
+use std::num::NonZeroU64;
+
 use api::catalog::Text;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -91,6 +93,8 @@ struct EncodedSize {
     healthy: Amount,
     #[serde(rename = "u", skip_serializing_if = "Amount::is_empty")]
     unhealthy: Amount,
+    #[serde(rename = "r", skip_serializing_if = "Option::is_none")]
+    removed: Option<NonZeroU64>,
     /// Release 0.6 takes the instances with a higher create index for additions to the count.
     #[serde(rename = "i")]
     newest: u64,
@@ -196,16 +200,17 @@ impl From<EncodedSize> for TargetSize {
         let spare = unhealthy.instances.saturating_sub(failed);
         let sample = [healthy, unhealthy, lost].into_iter().find(|amount| !amount.is_empty());
         let weight = sample.map_or(instances, |known| instances * known.weight / known.instances);
-        Self { instances, weight, spare }
+        Self { instances, weight, spare, removed: encoded.removed.map_or(0, NonZeroU64::get) }
     }
 }
 
 impl From<TargetSize> for EncodedSize {
-    fn from(TargetSize { instances, weight, spare }: TargetSize) -> Self {
+    fn from(TargetSize { instances, weight, spare, removed }: TargetSize) -> Self {
         let spare_weight = (spare * weight).checked_div(instances).unwrap_or(spare);
         Self {
             healthy: Amount { instances, weight },
             unhealthy: Amount { instances: spare, weight: spare_weight },
+            removed: NonZeroU64::new(removed),
             newest: u64::MAX,
             ..Self::default()
         }
@@ -261,8 +266,9 @@ mod tests {
             (json!({ "h": amount(4), "l": amount(6), "s": 6, "e": true }), 10, 0),
             (json!({ "u": amount(3) }), 0, 3),
         ] {
-            let size = TargetSize { instances, weight: 10 * instances, spare };
+            let size = TargetSize { instances, weight: 10 * instances, spare, removed: 0 };
             assert_eq!(from_value::<TargetSize>(written).unwrap(), size);
+            let size = TargetSize { removed: instances / 2, ..size };
             assert_eq!(from_value::<TargetSize>(json!(size)).unwrap(), size);
         }
     }

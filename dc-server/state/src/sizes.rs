@@ -46,8 +46,10 @@ pub struct TargetSize {
     pub instances: u64,
     /// The sum of the weights of that many instances. Decisions only need it while no instance is registered.
     pub weight: u64,
-    /// The failed instances that the target has done without, because its healthy ones reached its size.
+    /// The failed instances that the target has done without, because it had enough healthy ones.
     pub spare: u64,
+    /// How far the target has been scaled in since its healthy instances last reached its size. `removed <= instances`.
+    pub removed: u64,
 }
 
 impl SizeTable {

@@ -272,7 +272,7 @@ fn what_belongs_to_the_cluster_stays() {
 #[test]
 fn only_another_cluster_takes_over_the_sizes_and_the_waits_in_a_snapshot() {
     let resize = |instances| {
-        let size = TargetSize { instances, weight: instances, spare: 0 };
+        let size = TargetSize { instances, weight: instances, ..TargetSize::default() };
         let sizes = ServiceSizes { targets: vec![("dc1".into(), size)], scopes: Vec::new() };
         WriteOp::SetSizes { services: vec![("web".into(), sizes)] }
     };

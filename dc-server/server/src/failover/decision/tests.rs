@@ -187,7 +187,7 @@ fn a_new_selection_waits_with_the_tag_that_has_all_its_instances() {
 fn a_wait_does_not_give_way_while_a_mirror_or_its_datacenter_is_not_known_yet() {
     let mut federation = federation("web", &[2, 3]);
     federation.store_failover(1, "web", waiting_for("web in dc1"));
-    let size = TargetSize { instances: 3, weight: 3, spare: 0 };
+    let size = TargetSize { instances: 3, weight: 3, ..TargetSize::default() };
     let sizes = ServiceSizes { scopes: Vec::new(), targets: vec![("web in dc2".into(), size)] };
     federation.write(1, &WriteOp::SetSizes { services: vec![("web".into(), sizes)] });
 

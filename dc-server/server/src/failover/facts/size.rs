@@ -3,7 +3,7 @@
 //! | an instance that | is |
 //! | --- | --- |
 //! | has been critical since its registration | *starting* |
-//! | is not healthy, and was not either when the healthy ones last reached the size | *spare* |
+//! | is not healthy, and was not either when the healthy ones last reached the size, or the number left by scaling in | *spare* |
 //! | is registered, and neither starting nor spare | *counted* |
 //!
 //! The size rises to a number of instances that have been healthy for [`GROWTH_TIME`], so that the second set of a blue-green
@@ -45,18 +45,25 @@ pub(crate) struct SizeTimers {
 pub(crate) fn first(count: InstanceCount, failed_max: u64) -> TargetSize {
     let failed = count.failed() as u64;
     let spare = failed.saturating_sub(failed_max);
-    present(
-        TargetSize { instances: count.healthy as u64 + failed - spare, weight: 0, spare },
-        count,
-    )
+    let instances = count.healthy as u64 + failed - spare;
+    present(TargetSize { instances, spare, ..TargetSize::default() }, count)
 }
 
 /// Returns the stored size with the spare instances and the weights of `count`.
+///
+/// Example: a target of size 10 is scaled in to 2. Two new instances pass, and the two old ones are switched off but stay
+/// registered. They are spare, because the target needs only 2.
 pub(crate) fn present(stored: TargetSize, count: InstanceCount) -> TargetSize {
+    let healthy = count.healthy as u64;
     let failed = count.failed() as u64;
-    let has_size = count.healthy as u64 >= stored.instances;
-    let spare = if has_size { failed } else { stored.spare.min(failed) };
-    resized(TargetSize { spare, ..stored }, stored.instances, count)
+    let still_spare = stored.spare.min(failed);
+    let gone = stored.instances.saturating_sub(healthy + failed - still_spare);
+    let removed = if healthy >= stored.instances { 0 } else { stored.removed.max(gone) };
+
+    // Nobody scales in to no instance, so an emptied target needs its whole size.
+    let needed = stored.instances - if removed < stored.instances { removed } else { 0 };
+    let spare = if healthy >= needed { failed } else { still_spare };
+    resized(TargetSize { spare, removed, ..stored }, stored.instances, count)
 }
 
 /// Returns the size after `causeway failover return`: the healthy instances. If they are less than half of the registered ones,
@@ -94,7 +101,8 @@ pub(crate) fn weighted(size: TargetSize, count: InstanceCount) -> WeightedSize {
 fn resized(size: TargetSize, instances: u64, count: InstanceCount) -> TargetSize {
     let weight = (instances * count.total_weight).checked_div(count.total as u64);
     let weight = weight.unwrap_or(instances * size.weight / size.instances.max(1));
-    TargetSize { instances, weight, ..size }
+    let removed = if instances == size.instances { size.removed } else { 0 };
+    TargetSize { instances, weight, removed, ..size }
 }
 
 impl SizeTimers {

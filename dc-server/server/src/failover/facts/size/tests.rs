@@ -101,8 +101,28 @@ fn replaced_instances_stay_spare() {
 }
 
 #[test]
+fn instances_that_are_replaced_after_scaling_in_are_spare() {
+    let mut target = Target::with_size(10);
+    for numbers in [[2, 0, 0], [4, 0, 0], [2, 2, 0], [4, 2, 0]] {
+        target.after(1, numbers);
+    }
+    assert_eq!(target.after(1, [2, 4, 0]), (10, 2));
+    assert_eq!(target.after(1, [1, 5, 0]), (10, 2));
+    assert_eq!(target.after(9, [2, 4, 0]), (2, 2));
+}
+
+#[test]
+fn failures_count_while_an_emptied_target_grows_back() {
+    let mut target = Target::with_size(10);
+    for numbers in [[0, 0, 0], [1, 0, 0], [9, 0, 0]] {
+        target.after(1, numbers);
+    }
+    assert_eq!(target.after(1, [1, 8, 0]), (10, 9));
+}
+
+#[test]
 fn instances_count_by_their_present_weights() {
-    let size = TargetSize { instances: 5, weight: 500, spare: 0 };
+    let size = TargetSize { instances: 5, weight: 500, ..TargetSize::default() };
     let count = InstanceCount { healthy_weight: 4, total_weight: 6, ..count(1, 2, 0) };
     assert_eq!(weighted(present(size, count), count), WeightedSize { normal: 10, counted: 6 });
 }

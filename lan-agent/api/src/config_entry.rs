@@ -16,6 +16,7 @@ pub mod effects;
 mod ingress;
 mod kinds;
 pub mod mesh;
+mod meta_options;
 mod resolution;
 mod resolver;
 mod rules;
@@ -180,6 +181,7 @@ impl ConfigEntryDefinition {
         entry.get("EnvoyExtensions").map_or(Ok(()), effects::check_extensions).map_err(at)?;
         let resolver = match kind {
             SERVICE_RESOLVER => {
+                let entry = meta_options::apply(&entry).map_err(at)?;
                 let resolver = ServiceResolver::parse(&entry).map_err(at)?;
                 rules::check(&name, &entry, &resolver).map_err(at)?;
                 Some(Arc::new(resolver))
@@ -297,7 +299,12 @@ fn list(value: &Value) -> &[Value] {
 
 fn parse_stored_resolver(name: &str, body: &str) -> Option<Arc<ServiceResolver>> {
     let entry = serde_json::from_str(body).map_err(FieldError::new);
-    match entry.and_then(|entry| ServiceResolver::parse(&entry)) {
+    // Stored entries may use the keys for something else, or have options of a later version.
+    let parse = |entry| {
+        let with_options = meta_options::apply(&entry).and_then(|all| ServiceResolver::parse(&all));
+        with_options.or_else(|_| ServiceResolver::parse(&entry))
+    };
+    match entry.and_then(parse) {
         Ok(resolver) => Some(Arc::new(resolver)),
         Err(reason) => {
             tracing::warn!(

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::{
     INGRESS_GATEWAY, MESH, PROXY_DEFAULTS, SERVICE_DEFAULTS, SERVICE_RESOLVER, mesh::ListenerTls,
-    schema_of,
+    meta_options, schema_of,
 };
 use crate::{
     json_record::{FieldError, RecordFields, RecordFormat},
@@ -102,7 +102,8 @@ pub fn of_entry(written: &Value) -> Vec<String> {
         let schema = schema_of(&fields.clone().text("kind").ok()?)?;
         fields.normalize(schema).ok()
     });
-    let entry = Value::from(normalized);
+    let with_options = normalized.map(|entry| meta_options::apply(&entry).unwrap_or(entry));
+    let entry = Value::from(with_options);
     let [kind, name] = ["Kind", "Name"].map(|field| entry[field].as_str().unwrap_or_default());
     let mut paths = find(&entry, &unused_paths(kind), &PROXY_KEYS);
     if kind == INGRESS_GATEWAY {

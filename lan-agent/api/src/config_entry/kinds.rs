@@ -36,7 +36,7 @@ const REDIRECT: ObjectSchema = &[
 ];
 
 /// The fields after `Policy` are extensions of Causeway.
-const FAILOVER: ObjectSchema = &[
+pub(super) const FAILOVER: ObjectSchema = &[
     ("Service", Name),
     ("ServiceSubset", Name),
     ("SamenessGroup", OnlyDefault(SAMENESS_GROUPS)),

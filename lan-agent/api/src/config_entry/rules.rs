@@ -108,7 +108,8 @@ fn check_failover(
         }
     } else if !sources.into_iter().any(has) {
         let reason = "no target: set Targets, Service, ServiceSubset or Datacenters. \
-                      Datacenters = [] turns the failover off";
+                      Datacenters = [] turns the failover off; with Terraform, set \
+                      causeway-failover-datacenters = \"[]\" in Meta";
         return entry.get("Datacenters").map(drop).ok_or_else(|| FieldError::new(reason));
     }
     let Some(failover) = resolver.failovers().find(|(of, _)| ***of == *subset) else {

@@ -489,3 +489,55 @@ fn settings_that_proxies_would_not_follow_are_rejected() {
         assert!(error.contains(expected), "{entry}: {error}");
     }
 }
+
+#[test]
+fn options_in_meta_act_like_the_fields_and_are_stored_as_written() {
+    let meta = json!({
+        "causeway-failover-return": "manual",
+        "causeway-failover-min-healthy": "2",
+        "Causeway_Failover_HoldDown": "60s",
+        "causeway-failover-by-capacity": "true",
+        "causeway-failover-normal-size": r#"{"dc1": 4}"#,
+        "owner": "shop",
+    });
+    let targets = json!({ "*": { "Datacenters": ["dc2"], "HoldDown": "1m0s" } });
+    let in_meta = resolver(&json!({ "Failover": targets, "Meta": meta }));
+    let in_fields = resolver(&json!({ "Failover": { "*": {
+        "Datacenters": ["dc2"], "Return": "manual", "MinHealthy": 2, "HoldDown": "1m",
+        "ByCapacity": true, "NormalSize": { "dc1": 4 },
+    } } }));
+    let failover = |entry: ConfigEntryDefinition| entry.resolver().unwrap().failover(None).cloned();
+
+    let written = read(&in_meta).unwrap();
+    assert_eq!(body(&in_meta), in_meta);
+    let ConfigEntryDefinition { kind, name, body, .. } = written.clone();
+    for entry in [written, ConfigEntryDefinition::from_stored(kind, name, body)] {
+        assert_eq!(failover(entry), failover(read(&in_fields).unwrap()));
+    }
+
+    let off = resolver(&json!({ "Meta": { "causeway-failover-datacenters": "[]" } }));
+    assert_eq!(failover(read(&off).unwrap()).unwrap().targets, [ResolverTarget::default()]);
+}
+
+#[test]
+fn an_unknown_invalid_or_conflicting_option_in_meta_is_rejected() {
+    for (key, value, reason) in [
+        ("causeway-failover-retrun", "manual", "expected one of causeway-failover-min-healthy, "),
+        ("causeway-return", "manual", "unknown option"),
+        ("causeway-failover-service", "other", "unknown option"),
+        ("causeway-failover-hold-down", "30", "unit"),
+        ("causeway-failover-on-errors", "sometimes", "\"off\", \"report\" or \"move\""),
+        ("causeway-failover-on-errors", "", "empty"),
+        ("causeway-failover-return", "manual", "conflicts with Return"),
+    ] {
+        let failover = json!({ "*": { "Datacenters": ["dc2"], "Return": "auto" } });
+        let entry = resolver(&json!({ "Failover": failover, "Meta": { key: value } }));
+        let error = read(&entry).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+
+        let kind = "service-resolver".into();
+        let stored =
+            ConfigEntryDefinition::from_stored(kind, "web".into(), entry.to_string().into());
+        assert!(stored.resolver().is_some(), "a stored policy must keep working");
+    }
+}

@@ -30,7 +30,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         return call.print_json(&shown);
     }
     call.print(format!("Causeway v{VERSION}"))?;
-    call.print(format!("Compatible with Consul v{CONSUL_VERSION}"))?;
+    call.print(format!("Reports itself as Consul v{CONSUL_VERSION}"))?;
     if let Some(date) = date {
         call.print(format!("Revision {commit}"))?;
         call.print(format!("Build Date {date}"))?;

@@ -1,7 +1,7 @@
 //! Consul's names for settings in the debug configuration of `agent/self`.
 //!
 //! Consul does not guarantee them, but programs read them: `consul debug` requires `EnableDebug`,
-//! Nomad reads `ConnectEnabled` and `GRPCPort`. Only settings that Causeway has are included.
+//! Nomad reads `ConnectEnabled`, `GRPCPort` and `GRPCTLSPort`. Only settings that Causeway has are included.
 
 use std::net::SocketAddr;
 

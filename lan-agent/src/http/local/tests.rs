@@ -93,7 +93,7 @@ async fn members_match_consul() {
     let members = json(&rig.client.get("/v1/agent/members").await);
     assert_eq!(members[0]["Status"], 4);
     assert_eq!(members[0]["Tags"]["role"], "node");
-    expect_test::expect![[r#"{"Name":"n1","Addr":"127.0.0.1","Port":8301,"Tags":{"acls":"0","build":"1.8.7:","causeway_version":"0.1.0","dc":"dc1","expect":"3","id":"00000000-0000-0000-0000-000000000007","port":"8300","raft_vsn":"3","role":"consul","segment":"","vsn":"2","vsn_max":"3","vsn_min":"2","wan_join_port":"8302"},"Status":1,"ProtocolMin":1,"ProtocolMax":5,"ProtocolCur":2,"DelegateMin":2,"DelegateMax":5,"DelegateCur":4}"#]].assert_eq(&members[1].to_string());
+    expect_test::expect![[r#"{"Name":"n1","Addr":"127.0.0.1","Port":8301,"Tags":{"acls":"0","build":"1.14.0:","causeway_version":"0.1.0","dc":"dc1","expect":"3","id":"00000000-0000-0000-0000-000000000007","port":"8300","raft_vsn":"3","role":"consul","segment":"","vsn":"2","vsn_max":"3","vsn_min":"2","wan_join_port":"8302"},"Status":1,"ProtocolMin":1,"ProtocolMax":5,"ProtocolCur":2,"DelegateMin":2,"DelegateMax":5,"DelegateCur":4}"#]].assert_eq(&members[1].to_string());
     let wan = json(&rig.client.get("/v1/agent/members?wan").await);
     assert_eq!(wan, json!([]));
 }

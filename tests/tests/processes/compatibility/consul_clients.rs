@@ -11,15 +11,15 @@ async fn agent_reports_the_compatible_consul_version() {
     for agent in &cluster.agents {
         let client = agent.client();
         let shown = client.json("/v1/agent/self").await.unwrap();
-        assert_eq!(shown["Config"]["Version"], "1.8.7");
-        assert_eq!(shown["Member"]["Tags"]["build"], "1.8.7:");
+        assert_eq!(shown["Config"]["Version"], "1.14.0");
+        assert_eq!(shown["Member"]["Tags"]["build"], "1.14.0:");
         assert!(shown["Config"]["CausewayVersion"].is_string(), "{shown}");
         let debug = &shown["DebugConfig"];
         assert_eq!(debug["EnableDebug"], false);
         assert_eq!(debug["HTTPPort"], agent.http_addr().port());
         assert_eq!(debug["ServerMode"], shown["Config"]["Server"]);
         let service = client.json("/v1/catalog/service/consul").await.unwrap();
-        assert_eq!(service[0]["ServiceMeta"]["version"], "1.8.7");
+        assert_eq!(service[0]["ServiceMeta"]["version"], "1.14.0");
     }
 }
 

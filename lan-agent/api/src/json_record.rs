@@ -183,6 +183,14 @@ impl<'a> RecordFields<'a> {
         Err(FieldError::new(format!("unknown field {written:?}{advice}")))
     }
 
+    /// Accepts a field that has no effect, and reports it as [`ignored`].
+    pub fn ignore(&mut self, name: &str) {
+        if let (Some((written, value)), Some(ignored)) = (self.remaining.remove(name), self.ignored)
+        {
+            ignored.add(Place::Body, written, value, []);
+        }
+    }
+
     /// Reports the fields that were not taken as [`ignored`], except for the `known` ones.
     pub fn ignore_rest(self, known: &[&str]) {
         let Some(ignored) = self.ignored else { return };

@@ -27,7 +27,6 @@ const IGNORED_FIELDS: &[&str] = &[
     "createindex",
     "datacenter",
     "enterprisemeta",
-    "locality",
     "modifyindex",
     "namespace",
     "partition",
@@ -151,6 +150,7 @@ pub(super) fn read_checks(
 ) -> Result<Vec<CheckDefinition>, DefinitionError> {
     let mut checks: Vec<_> = fields.get("check")?;
     checks.extend(fields.get::<Vec<_>>("checks")?);
+    fields.ignore("locality");
     fields.finish(IGNORED_FIELDS)?;
     check::read_for_service(owner, checks)
 }

@@ -2,10 +2,11 @@
 //!
 //! A listener on the port of the instance proves nothing. Docker listens on a published port, but the packets of callers
 //! go straight into the container. So the agent connects to the instance once, and only vouches for the instance if
-//! the other end of that connection appears among the sockets.
+//! the other end of that connection appears among the sockets. Docker does accept the connections over loopback itself, so the
+//! agent only uses a loopback address if callers do, too.
 
 use std::{
-    net::{IpAddr, SocketAddr, UdpSocket},
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
@@ -15,6 +16,7 @@ use api::{
     rpc::callers::{CallerCoverage, InstanceCallers},
 };
 use certs::resolver::HostResolver;
+use nix::ifaddrs::getifaddrs;
 use tokio::{
     net::TcpStream,
     time::{Instant, timeout},
@@ -45,6 +47,7 @@ const FORMER_ADDRESSES_MAX: usize = 64;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct InstanceAddresses {
     host: Text,
+    node_address: Text,
     /// The default port comes first.
     ports: Vec<u16>,
     tagged: Vec<SocketAddr>,
@@ -91,12 +94,25 @@ impl InstanceAddresses {
             state.checks_for(id).filter(|check| !check.check.service_id.is_empty());
         Some(Self {
             host: host.clone(),
+            node_address: state.node().address.clone(),
             ports: ports.filter(|port| *port != 0).collect(),
             tagged: tagged.collect(),
             has_program_check: own_checks.any(|check| {
                 matches!(check.definition.probe, Probe::Script { .. } | Probe::Docker(_))
             }),
         })
+    }
+
+    /// Debian maps the machine's own host name to a loopback address, but its callers get the node's address.
+    fn replace_loopback(&self, resolved: &mut Vec<SocketAddr>) {
+        if self.host.parse::<IpAddr>().is_ok() || self.host.eq_ignore_ascii_case("localhost") {
+            return;
+        }
+        let node_address = self.node_address.parse().ok();
+        for addr in resolved.iter_mut().filter(|addr| addr.ip().is_loopback()) {
+            addr.set_ip(node_address.unwrap_or(addr.ip()));
+        }
+        resolved.retain(|addr| !addr.ip().is_loopback());
     }
 }
 
@@ -153,7 +169,8 @@ impl WatchedInstance {
         let port = *self.addresses.ports.first().ok_or(CallerCoverage::NoPort)?;
         let resolved = timeout(PROBE_TIMEOUT, resolver.resolve(&self.addresses.host, port)).await;
         let mut addrs = resolved.ok().and_then(Result::ok).unwrap_or_default();
-        addrs.retain(|addr| UdpSocket::bind((addr.ip(), 0)).is_ok());
+        self.addresses.replace_loopback(&mut addrs);
+        addrs.retain(|addr| is_local(addr.ip().to_canonical()));
         self.local_ips = addrs.iter().map(|addr| addr.ip().to_canonical()).collect();
         if addrs.is_empty() {
             return Err(CallerCoverage::OtherNetwork);
@@ -211,6 +228,16 @@ impl WatchedInstance {
     }
 }
 
+/// Binding to the address would prove nothing, because `ip_nonlocal_bind` permits any address.
+fn is_local(ip: IpAddr) -> bool {
+    let addresses = getifaddrs().into_iter().flatten().filter_map(|interface| interface.address);
+    let mut ips = addresses.filter_map(|address| {
+        let v4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
+        v4.or_else(|| Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())))
+    });
+    ip.is_loopback() || ip.is_unspecified() || ips.any(|own| own == ip)
+}
+
 fn unproven(reason: CallerCoverage, now: Instant) -> Visibility {
     Visibility::Unproven { reason, probe_at: now + PROBE_INTERVAL }
 }
@@ -232,6 +259,24 @@ mod tests {
         instance.probe(&HostResolver::default(), &OwnConnections::default()).await;
         instance.finish_sample(now);
         assert_eq!(instance.report(now + PROBE_INTERVAL).coverage, CallerCoverage::OtherNetwork);
+    }
+
+    #[test]
+    fn a_host_name_that_leads_to_loopback_is_probed_at_the_address_of_the_node() {
+        let probed = |host: &str, node_address: &str| {
+            let addresses = InstanceAddresses {
+                host: host.into(),
+                node_address: node_address.into(),
+                ..Default::default()
+            };
+            let mut addrs = vec!["127.0.1.1:80".parse().unwrap()];
+            addresses.replace_loopback(&mut addrs);
+            Vec::from_iter(addrs.iter().map(SocketAddr::to_string))
+        };
+        assert_eq!(probed("docker3", "192.0.2.1"), ["192.0.2.1:80"]);
+        assert_eq!(probed("docker3", "127.0.0.1"), [""; 0]);
+        assert_eq!(probed("localhost", "192.0.2.1"), ["127.0.1.1:80"]);
+        assert_eq!(probed("127.0.1.1", "192.0.2.1"), ["127.0.1.1:80"]);
     }
 
     #[test]

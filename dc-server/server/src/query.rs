@@ -50,7 +50,7 @@ pub use body_cache::StateVersion;
 pub use json::session::describe_session;
 pub use lookup::{
     InstanceSample, count, healthy_addresses,
-    portion::{InstancePortion, PortionWeights},
+    portion::{CheckRule, InstancePortion, PortionWeights},
     served, service_parts,
 };
 pub use mesh::intention_by_id;

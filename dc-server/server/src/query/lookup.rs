@@ -35,7 +35,7 @@ use state::{
 };
 use topology::Datacenter;
 
-use self::portion::InstancePortion;
+use self::portion::{CheckRule, InstancePortion};
 use super::{json::catalog as json, records, summary, visibility::Visibility};
 
 /// Minimum length of a node ID prefix.
@@ -293,7 +293,7 @@ pub(super) fn body(
     let catalog = state.catalog();
     let CatalogLookup { subject, selection, format } = lookup;
     let json = *format == AnswerFormat::Json;
-    let InstancePortion { ignores_checks, qualifies_nodes, .. } = sample.portion;
+    let InstancePortion { checks: check_rule, qualifies_nodes, .. } = sample.portion;
     let shown = Presentation { wan: selection.wan, weight: None, qualifies_nodes };
     let view = json::CatalogView { home, presentation: shown };
     let selector = RecordSelector::new(state, home, lookup, visibility)?;
@@ -324,7 +324,7 @@ pub(super) fn body(
             })
         }
         LookupSubject::Health { service, passing } => {
-            let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, sample.portion);
+            let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, check_rule);
             let mut found = instances(catalog, service, &selector, is_shown);
             if !selection.no_failover {
                 prefer_confirmed(&mut found, remote.map_or(Trust::Local, |_| Trust::Remote));
@@ -335,7 +335,7 @@ pub(super) fn body(
             selector.with_destinations(catalog, service, &found, |found| match format {
                 AnswerFormat::Json => json::health(view, found),
                 // The DNS interface omits instances with critical checks.
-                AnswerFormat::Records if ignores_checks => {
+                AnswerFormat::Records if check_rule == CheckRule::Ignored => {
                     records::instances(presentation, remote, found)
                 }
                 AnswerFormat::Records => records::health(presentation, remote, found),
@@ -360,8 +360,12 @@ pub(super) fn body(
 }
 
 /// Tells whether the checks of an instance permit a lookup of its service's health to return it.
-fn is_shown(found: &PlacedInstance<'_>, only_passing: bool, portion: InstancePortion) -> bool {
-    if portion.ignores_checks { is_on_live_node(found) } else { !only_passing || is_passing(found) }
+fn is_shown(found: &PlacedInstance<'_>, only_passing: bool, rule: CheckRule) -> bool {
+    match rule {
+        CheckRule::AsRequested => !only_passing || is_passing(found),
+        CheckRule::Ignored => is_on_live_node(found),
+        CheckRule::OnlyCritical => is_critical(found),
+    }
 }
 
 /// Removes the unconfirmed instances that callers would use, unless they are the only ones.

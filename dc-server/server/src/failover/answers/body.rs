@@ -1,6 +1,9 @@
 //! Builds the answer to a lookup from its decision: the instances of each target that answers, as
 //! far as the token may read them. A target is the instances of a service in one datacenter, and
 //! its share is the part of the lookups that it gets.
+//!
+//! Monitoring cannot be told from other callers. So without `?passing`, the failed instances of the requested target follow at the
+//! end, also if other targets answer.
 
 use std::{borrow::Cow, net::IpAddr, sync::atomic::Ordering};
 
@@ -24,14 +27,14 @@ use super::{
 use crate::{
     failover::{
         Failover,
-        decision::{Decision, TargetPart},
+        decision::{Decision, TargetPart, candidate::Candidate},
         facts::{
             states::RequestStates,
             subject::query_body,
             target::{FailoverTarget, NEAR_CLIENT},
         },
     },
-    query::{AnswerSubject, CATALOG, InstancePortion, InstanceSample, QueryEngine},
+    query::{AnswerSubject, CATALOG, CheckRule, InstancePortion, InstanceSample, QueryEngine},
 };
 
 /// A target in the answer for one agent.
@@ -78,14 +81,17 @@ impl Failover {
         let mut bodies = Vec::new();
         let mut sorted = false;
         let served = self.served_targets(states, lookup, agent, cached);
-        for &ServedTarget { target, dc, portion, .. } in &served {
+        meta.served.extend(served.iter().map(|target| target.dc.clone()));
+        let answering = served.iter().map(|target| (target, decision.worst_status()));
+        let failed = failed_instances(lookup, cached);
+        let all = answering.chain(failed.iter().map(|target| (target, None)));
+        for (&ServedTarget { target, dc, portion, .. }, worst_status) in all {
             let wan = target.shows_wan(&request.selection, dc, self.translate_wan);
-            let lookup = target.lookup(&request, decision.worst_status(), wan);
+            let lookup = target.lookup(&request, worst_status, wan);
             let near = &lookup.selection.near;
             let sample = self.sample(&request, !near.is_empty(), portion);
             // Without the coordinate of the node there are no distances.
             sorted = states.local.coordinates().get(near).is_some();
-            meta.served.push(dc.clone());
 
             let (found, view) = if dc == self.home() {
                 let engine =
@@ -145,8 +151,9 @@ impl Failover {
         };
 
         let mut all = if let [only] = parts {
-            let ignores_checks = decision.ignores_checks();
-            vec![served(only, InstancePortion { ignores_checks, ..InstancePortion::ALL })]
+            let checks =
+                if decision.ignores_checks() { CheckRule::Ignored } else { CheckRule::AsRequested };
+            vec![served(only, InstancePortion { checks, ..InstancePortion::ALL })]
         } else {
             let counts = parts.iter().map(|part| (part.share, decision.status(part.target).count));
             let portions = portions(&Vec::from_iter(counts), balancing, lookup.format, agent.seed);
@@ -232,6 +239,25 @@ impl Failover {
             portion: InstancePortion::default(),
         })
     }
+}
+
+/// Returns the failed instances that an answer with substitutes lists at its end; `None` if it lists none.
+fn failed_instances<'a>(
+    lookup: &CatalogLookup,
+    CachedDecision { decision, caller, .. }: &'a CachedDecision,
+) -> Option<ServedTarget<'a>> {
+    let Candidate { target, status, .. } = &decision.candidates[0];
+    // DNS and proxies have no use for them.
+    let wants_all = matches!(lookup.subject, LookupSubject::Health { passing: false, .. })
+        && lookup.format == AnswerFormat::Json
+        && !(lookup.selection.connect || lookup.selection.target.standby || target.only_passing);
+    let has_failed = status.reachable && status.count.total > status.count.available;
+    (wants_all && has_failed && decision.has_substitutes()).then(|| ServedTarget {
+        position: 0,
+        target,
+        dc: target.dc.as_ref().unwrap_or(caller),
+        portion: InstancePortion { checks: CheckRule::OnlyCritical, ..InstancePortion::ALL },
+    })
 }
 
 /// Replaces `near = "_ip"` in the request or the prepared query with the node that has the client's

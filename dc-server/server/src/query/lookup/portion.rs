@@ -18,10 +18,19 @@ pub struct InstancePortion {
     pub subset: Option<(usize, u32)>,
     /// `None` leaves the weights as they are registered.
     pub weights: Option<PortionWeights>,
-    /// Whether instances answer even if their own checks fail.
-    pub ignores_checks: bool,
+    pub checks: CheckRule,
     /// Whether nodes are shown as `NODE.DATACENTER`, because another datacenter has the same names.
     pub qualifies_nodes: bool,
+}
+
+/// Which instances the states of their checks select.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
+pub enum CheckRule {
+    #[default]
+    AsRequested,
+    /// Instances answer even if their own checks fail.
+    Ignored,
+    OnlyCritical,
 }
 
 /// The weights of the instances add up to `sum * unit`, and each is a multiple of `unit`.
@@ -32,8 +41,12 @@ pub struct PortionWeights {
 }
 
 impl InstancePortion {
-    pub const ALL: Self =
-        Self { subset: None, weights: None, ignores_checks: false, qualifies_nodes: false };
+    pub const ALL: Self = Self {
+        subset: None,
+        weights: None,
+        checks: CheckRule::AsRequested,
+        qualifies_nodes: false,
+    };
 
     /// Removes the instances that are not selected. Returns how to convert the weights of the others.
     pub(super) fn apply(self, found: &mut Vec<PlacedInstance<'_>>) -> Option<WeightScale> {

@@ -117,7 +117,7 @@ impl ServedPart {
         let mut found = Vec::new();
         if let LookupSubject::Health { service, passing } = &self.lookup.subject {
             let selector = RecordSelector::new(state, dc, &self.lookup, visibility)?;
-            let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, self.portion);
+            let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, self.portion.checks);
             found = instances(state.catalog(), service, &selector, is_shown);
             prefer_confirmed(&mut found, self.trust);
             selector.filter.check_work()?;

@@ -316,6 +316,7 @@ fn agent_config(
         revision: environment.revision.commit,
         build_date: environment.revision.date,
         request_timeout: config.limits.rpc_client_timeout,
+        hold_timeout: config.rpc_hold_timeout,
         transfer_timeout: config.limits.rpc_transfer_timeout,
         drain_time: if config.is_server() { config.leave.drain_time } else { Duration::ZERO },
         remote_scripts: config.checks.remote_scripts,

@@ -7,6 +7,7 @@ pub mod anti_entropy;
 mod authorization;
 pub mod coordinates;
 pub mod events;
+pub(crate) mod hold;
 pub mod lookup;
 pub mod mesh;
 pub mod process;
@@ -62,6 +63,9 @@ pub const CAUSEWAY_VERSION_KEY: &str = "causeway_version";
 /// Default timeout of a request that does not block.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Default of [`Config::hold_timeout`], as in Consul.
+pub const HOLD_TIMEOUT: Duration = Duration::from_secs(7);
+
 /// Time that a blocking query may take in addition to its wait and the jitter of 1/16.
 const BLOCKING_SLACK: Duration = Duration::from_secs(10);
 
@@ -90,6 +94,8 @@ pub struct Config {
     pub build_date: Option<&'static str>,
     /// Timeout of a request that does not block.
     pub request_timeout: Duration,
+    /// How long the local servers may be silent before HTTP requests no longer wait for them (`rpc_hold_timeout`).
+    pub hold_timeout: Duration,
     /// How long after its timeout a request may continue, while a long transfer advances.
     pub transfer_timeout: Duration,
     /// How long a leaving agent keeps answering, so that its clients can switch to another one

@@ -27,7 +27,7 @@ use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 use api::{config_entry::ConfigEntryDefinition, failover_policy::FailoverPolicy, go_json};
 use cli::logging::LogOptions;
 use host::log::syslog::SyslogConfig;
-use lan_agent::{dns::settings::DnsSettings, path_checks::PathCheckSettings};
+use lan_agent::{agent::HOLD_TIMEOUT, dns::settings::DnsSettings, path_checks::PathCheckSettings};
 use serde::Serialize;
 use serde_json::Value;
 use server::{dispatch::request_rates::RequestRates, failover::drain::schedule::PracticeSchedule};
@@ -110,7 +110,7 @@ pub(super) const KEYS: &[ConfigKey] = &[
     used("reconnect_timeout_wan", Time).default_time(RECONNECT_TIMEOUT),
     used("performance", Block),
     // Long enough for several elections.
-    used("performance.rpc_hold_timeout", Time).default_time(Duration::from_secs(7)),
+    used("performance.rpc_hold_timeout", Time).default_time(HOLD_TIMEOUT),
     used("domain", Text)
         .default_text("consul")
         .flag("domain=name", "DNS domain. The default is consul."),

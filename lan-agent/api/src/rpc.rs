@@ -83,6 +83,16 @@ pub struct Blocking {
     pub wait: Duration,
 }
 
+impl Blocking {
+    /// Returns the parameters for another attempt, which only waits for the rest of the time, because clients derive
+    /// their timeouts from it.
+    pub fn after(self, elapsed: Duration) -> Self {
+        // Zero would select the default.
+        let least = self.wait.min(Duration::from_millis(1));
+        Self { wait: self.wait.saturating_sub(elapsed).max(least), ..self }
+    }
+}
+
 /// Identifies a request, so that a repeated write is applied only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -140,16 +150,13 @@ impl RpcRequest {
         }
     }
 
-    /// Returns the request for another attempt. A blocking query only waits for the rest of its time, because
-    /// clients derive their timeouts from it.
+    /// Returns the request for another attempt.
     pub fn retried_after(&self, elapsed: Duration) -> Cow<'_, Self> {
-        let Some(blocking) = self.blocking.filter(|it| !it.wait.is_zero() && !elapsed.is_zero())
-        else {
+        let blocking = self.blocking.map(|blocking| blocking.after(elapsed));
+        if blocking == self.blocking {
             return Cow::Borrowed(self);
-        };
-        // Zero would select the default.
-        let wait = blocking.wait.saturating_sub(elapsed).max(Duration::from_millis(1));
-        Cow::Owned(Self { blocking: Some(Blocking { wait, ..blocking }), ..self.clone() })
+        }
+        Cow::Owned(Self { blocking, ..self.clone() })
     }
 
     /// Returns whether the request always needs the leader, so that an agent can send it there directly.

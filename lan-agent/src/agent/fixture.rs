@@ -59,6 +59,7 @@ pub(crate) fn agent(
         revision: "abc",
         build_date: Some("2026-11-21T04:00:00Z"),
         request_timeout: REQUEST_TIMEOUT,
+        hold_timeout: Duration::ZERO,
         transfer_timeout: transport::progress::EXTENSION_MAX,
         drain_time: Duration::ZERO,
         remote_scripts: false,

@@ -43,6 +43,7 @@ use crate::{
 };
 
 pub use self::cache_tasks::maintain_cache;
+pub(crate) use self::sources::is_unavailable;
 
 #[derive(Debug, Clone)]
 pub struct LookupRequest {

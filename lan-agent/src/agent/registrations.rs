@@ -132,7 +132,7 @@ impl Agent {
     }
 
     pub async fn client_authorizer(&self, token: &Secret) -> Result<Arc<Authorizer>, RpcError> {
-        self.authorizer(&self.config.tokens.or_default(token.clone())).await
+        super::hold::authorizer(self, &self.config.tokens.or_default(token.clone())).await
     }
 
     /// Checks whether the token of a definition permits to register it, and to replace the service and

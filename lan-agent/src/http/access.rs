@@ -72,8 +72,7 @@ impl RequiredAccess {
         } else {
             Name::None
         };
-        let token = agent.config.tokens.or_default(token.clone());
-        let authorizer = agent.authorizer(&token).await?;
+        let authorizer = agent.client_authorizer(token).await?;
         Ok(authorizer.require(&Permission { resource, access, name })?)
     }
 

@@ -44,7 +44,7 @@ use super::{
 };
 use crate::{
     agent::{
-        Agent,
+        Agent, hold,
         lookup::{LookupAnswer, LookupRequest},
     },
     cache::{CacheKey, CachedRead, rules::CacheControl},
@@ -326,11 +326,20 @@ impl RequestContext {
         match options.and_then(RequestOptions::single_datacenter) {
             Ok(options) => {
                 let request = options.into_request(self, operation);
-                let answer = tree_reads::call(&self.agent, &self.state.tree_reads, request);
-                Either::Left(answer.err_into())
+                Either::Left(self.send_request(request).err_into())
             }
             Err(error) => Either::Right(std::future::ready(Err(error))),
         }
+    }
+
+    fn send_request(&self, request: RpcRequest) -> impl Future<Output = Result<Answer, RpcError>> {
+        let Self { agent, state, .. } = self;
+        if agent.rpc_client.server().is_some() {
+            return Either::Left(agent.call(request));
+        }
+        // Boxed: the futures of all requests would have room for this one.
+        let send = |request| tree_reads::call(agent, &state.tree_reads, request);
+        Either::Right(Box::pin(hold::call(agent, request, send)))
     }
 
     pub(super) async fn look_up(
@@ -338,10 +347,18 @@ impl RequestContext {
         lookup: impl Into<CachedRead>,
         cache: CachePolicy,
     ) -> Result<LookupAnswer, RequestError> {
+        Ok(hold::look_up(&self.agent, self.lookup_request(lookup, cache)?).await?)
+    }
+
+    pub(super) fn lookup_request(
+        &self,
+        lookup: impl Into<CachedRead>,
+        cache: CachePolicy,
+    ) -> Result<LookupRequest, RequestError> {
         let RequestOptions { dc, consistency, max_stale, blocking, cached, token, .. } =
             self.options()?.single_datacenter()?;
         let config = &self.agent.config;
-        let request = LookupRequest {
+        Ok(LookupRequest {
             key: CacheKey {
                 dc: dc.filter(|dc| *dc != config.me.dc),
                 token: config.tokens.or_default(token),
@@ -353,8 +370,7 @@ impl RequestContext {
             cached: cached.filter(|_| cache == CachePolicy::IfRequested),
             trace_id: self.trace_id,
             deadline: Instant::now() + self.agent.timeout(blocking),
-        };
-        Ok(self.agent.look_up(request).await?)
+        })
     }
 
     /// Looks up records in all datacenters that `dc` names.
@@ -367,7 +383,7 @@ impl RequestContext {
         let DatacenterSelection { datacenters, seen } = selected;
         lookup.selection.wan = self.agent.config.translate_wan;
         let operation = Operation::Union(UnionLookup { datacenters, lookup, seen });
-        Ok(self.agent.call(options.into_request(self, operation)).await?)
+        Ok(self.send_request(options.into_request(self, operation)).await?)
     }
 
     /// Returns a request without blocking, to send variants of it one after the other.

@@ -2,14 +2,24 @@
 //!
 //! It answers 200 if a lookup at this agent returns healthy instances of its own datacenter, and otherwise
 //! 503. With `?threshold`, these instances must get at least this percentage of the lookups.
+//!
+//! A failure of Causeway alone must not take a working site off the internet. So the lookup accepts stale and cached data, as DNS
+//! does, and without any data, the instances of this agent count.
+
+use std::time::Duration;
 
 use api::{
     acl::{Access, Permission, Resource},
-    catalog::{AnswerFormat, CatalogLookup, InstanceWithChecks, LookupSubject, Trust},
+    catalog::{
+        AnswerFormat, CatalogLookup, CheckStatus, InstanceWithChecks, LookupSubject, Selection,
+        Trust,
+    },
+    rpc::{Answer, Consistency, RpcError},
 };
 use axum::http::StatusCode;
 use primitives::msgpack;
-use topology::Datacenter;
+use tokio::time::timeout;
+use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
     context::RequestContext,
@@ -17,6 +27,10 @@ use super::{
     lookup::{CachePolicy, MISSING_SERVICE, selection},
     reply::{ApiReply, ApiResult},
 };
+use crate::agent::lookup::{LookupRequest, is_unavailable};
+
+/// How long a check waits if the cache has no answer. Load balancers usually give up after two seconds.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
@@ -45,20 +59,25 @@ pub(super) async fn answer(cx: RequestContext) -> ApiResult {
     let subject = LookupSubject::Health { service: service.clone(), passing: true };
     let lookup =
         CatalogLookup { subject, selection: selection(&cx), format: AnswerFormat::Records };
-    let found = cx.look_up(lookup, CachePolicy::IfRequested).await?;
-    let instances: Vec<InstanceWithChecks> = msgpack::decode(&found.answer.body)
-        .map_err(|error| RequestError::internal(format!("invalid answer: {error}")))?;
-    let percent = local_percent(&instances, home);
+    let request = cx.lookup_request(lookup, CachePolicy::IfRequested)?;
+    let token = request.key.token.clone();
+    let is_consistent = request.consistency == Consistency::Consistent;
+    let (percent, is_filtered) = match look_up(&cx, request).await {
+        Ok(answer) => (local_percent(&answer, home)?, answer.meta.filtered),
+        Err(error) if is_unavailable(&error) && !is_consistent => {
+            let may_read = cx.agent.may_read_service(&token, &service).await;
+            (own_percent(&cx, &service).filter(|_| may_read).ok_or(error)?, false)
+        }
+        Err(error) => return Err(error.into()),
+    };
     if percent >= threshold.unwrap_or(1) {
         return Ok(ApiReply::text(PLAIN_TEXT, format!("{home} serves {service}\n")));
     }
+
     // A wrong token must not look like an outage.
-    cx.authorizer().await?.require(&Permission::exact(
-        Resource::Service,
-        Access::Read,
-        &service,
-    ))?;
-    if found.answer.meta.filtered {
+    let permission = Permission::exact(Resource::Service, Access::Read, &service);
+    cx.agent.authorizer(&token).await?.require(&permission)?;
+    if is_filtered {
         let text =
             "Permission denied: the token may not read all instances that answer, or their nodes\n";
         let reply = ApiReply::text(PLAIN_TEXT, text.to_owned()).with_filtered_mark();
@@ -71,6 +90,35 @@ pub(super) async fn answer(cx: RequestContext) -> ApiResult {
     Ok(ApiReply::text(PLAIN_TEXT, text).with_status(StatusCode::SERVICE_UNAVAILABLE))
 }
 
+async fn look_up(cx: &RequestContext, request: LookupRequest) -> Result<Answer, RpcError> {
+    if request.consistency == Consistency::Consistent {
+        return Ok(cx.agent.look_up(request).await?.answer);
+    }
+    let wait = request.blocking.map_or(ANSWER_TIMEOUT, |_| cx.agent.timeout(request.blocking));
+    let found = cx.agent.look_up(LookupRequest { consistency: Consistency::Stale, ..request });
+    let late = |_| RpcError::Deadline("no server answered in time".to_owned());
+    Ok(timeout(wait, found).await.map_err(late)??.answer)
+}
+
+/// Returns 100 if an instance of this agent is healthy, and otherwise 0. Returns `None` if the agent has no instance that the
+/// request selects, or if the request has a filter, which only servers evaluate.
+fn own_percent(cx: &RequestContext, service: &str) -> Option<u64> {
+    let Selection { tags, filter, node_meta, .. } = selection(cx);
+    if !filter.is_empty() || !node_meta.is_empty() {
+        return None;
+    }
+
+    let best = cx.agent.local.read(|state| {
+        let selected = state.services().map(|entry| &entry.service).filter(|instance| {
+            is_same_name(&instance.name, service)
+                && tags.iter().all(|tag| instance.tags.iter().any(|own| is_same_name(own, tag)))
+        });
+        selected.map(|instance| state.service_status(&instance.id)).min()
+    })?;
+    let serves = best == CheckStatus::Passing && !cx.agent.rpc_client.is_drained();
+    Some(if serves { 100 } else { 0 })
+}
+
 fn parse_threshold(text: &str) -> Result<u64, RequestError> {
     let percent = text.parse().ok().filter(|percent| (1..=100).contains(percent));
     percent.ok_or_else(|| {
@@ -79,14 +127,16 @@ fn parse_threshold(text: &str) -> Result<u64, RequestError> {
 }
 
 /// Returns the share of the local instances, by their weights. It is only 0 if there is none.
-fn local_percent(instances: &[InstanceWithChecks], home: &Datacenter) -> u64 {
+fn local_percent(answer: &Answer, home: &Datacenter) -> Result<u64, RequestError> {
+    let instances: Vec<InstanceWithChecks> = msgpack::decode(&answer.body)
+        .map_err(|error| RequestError::internal(format!("invalid answer: {error}")))?;
     let weight = |instance: &InstanceWithChecks| u64::from(instance.service.weights.passing.max(1));
     let local = instances.iter().filter(|it| it.dc.as_ref().is_none_or(|dc| dc == home));
     // The clients of a load balancer are remote callers, which only return to confirmed instances.
     let local = local.filter(|it| Trust::Remote.includes(&it.node, &it.service));
     let all: u64 = instances.iter().map(weight).sum();
-    match local.map(weight).sum::<u64>() {
+    Ok(match local.map(weight).sum::<u64>() {
         0 => 0,
         local => ((100 * local + all / 2) / all).max(1),
-    }
+    })
 }

@@ -54,7 +54,7 @@ pub(super) fn call(
     reads: &TreeReads,
     request: RpcRequest,
 ) -> impl Future<Output = Result<Answer, RpcError>> {
-    match TreeRead::from_request(&request).filter(|_| agent.rpc_client.server().is_none()) {
+    match TreeRead::from_request(&request) {
         None => Either::Left(agent.call(request)),
         // Boxed: the futures of all requests would have room for this one.
         Some(read) => Either::Right(Box::pin(call_coalesced(agent, reads, read, request))),

@@ -9,7 +9,8 @@
 //! In a large pool, an agent pings its server rarely, unless a request waits or gossip suspects a server.
 //!
 //! If no server is left, the request fails immediately with the reason for each server. Stale reads
-//! are first sent to a fallback server in another datacenter ([`crate::servers::fallback`]).
+//! are first sent to a fallback server in another datacenter ([`crate::servers::fallback`]), and the requests
+//! of HTTP clients wait and are repeated ([`crate::agent::hold`]).
 
 mod attempts;
 
@@ -157,6 +158,17 @@ impl RpcClient for LinkRpcClient {
 
     fn server_status(&self) -> watch::Receiver<ServerStatus> {
         self.0.server_status.subscribe()
+    }
+
+    fn silent_since(&self) -> Option<Instant> {
+        let status = self.current_status();
+        status.disconnect_reason()?;
+        // The status changes only when the silence has lasted for a while.
+        let now = Instant::now();
+        let paths = self.0.endpoint.paths();
+        let heard = paths.iter().filter(|path| path.last_heard.is_some());
+        let silent_since = heard.map(|path| server_status::silent_since(path, now)).max();
+        Some(silent_since.map_or(status.since, |since| since.min(status.since)))
     }
 
     fn is_drained(&self) -> bool {

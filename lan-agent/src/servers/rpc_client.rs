@@ -7,7 +7,7 @@ use api::{
     acl::{Authorizer, Secret},
     rpc::{Answer, RpcError, RpcRequest, SendFuture},
 };
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use topology::PoolMember;
 
 use super::{cluster_memory::ClusterMemory, server_status::ServerStatus};
@@ -24,6 +24,12 @@ pub trait RpcClient: Send + Sync + 'static {
     /// lock: a second borrow would wait for a pending change, which waits for the first.
     fn current_status(&self) -> ServerStatus {
         self.server_status().borrow().clone()
+    }
+
+    /// Returns since when no server has been heard; `None` unless the status is disconnected.
+    fn silent_since(&self) -> Option<Instant> {
+        let status = self.current_status();
+        status.disconnect_reason().map(|_| status.since)
     }
 
     /// Returns whether the last step of a drain of the local datacenter is taken. Sends no request.

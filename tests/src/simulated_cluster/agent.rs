@@ -91,6 +91,7 @@ impl SimulatedCluster {
             revision: "",
             build_date: None,
             request_timeout: agent::REQUEST_TIMEOUT,
+            hold_timeout: agent::HOLD_TIMEOUT,
             transfer_timeout: transport::progress::EXTENSION_MAX,
             drain_time: Duration::ZERO,
             remote_scripts: false,

@@ -185,7 +185,7 @@ fn is_unchanged(blocking: Option<Blocking>, answer: &Answer) -> bool {
 
 /// Returns whether the request failed because no server was available, so that a cached answer is
 /// acceptable.
-fn is_unavailable(error: &RpcError) -> bool {
+pub(crate) fn is_unavailable(error: &RpcError) -> bool {
     match error {
         RpcError::NoLeader
         | RpcError::OutcomeUnknown

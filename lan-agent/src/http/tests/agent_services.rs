@@ -146,3 +146,29 @@ async fn hash_blocks_until_the_service_changes() {
     assert!(changed.body.contains(r#""Port":1"#), "{}", changed.body);
     assert_ne!(changed.header("x-consul-contenthash"), hash);
 }
+
+#[tokio::test]
+async fn without_any_data_the_health_url_follows_the_own_instances() {
+    let silent = Err(api::rpc::RpcError::Disconnected("test".to_owned()));
+    let rig = HttpFixture::start(FakeRpcClient::answering(silent));
+    let status = async |end| rig.client.get(&format!("/v1/federation/serves/{end}")).await.status;
+    let body = r#"{"Name": "web", "Tags": ["a"], "Check": {"CheckID": "c", "TTL": "1m"}}"#;
+    assert_eq!(put(&rig, "service/register", body).await, OK);
+    assert_eq!(status("web").await, 503);
+
+    assert_eq!(put(&rig, "check/pass/c", "").await, OK);
+    for end in ["web", "WEB?tag=A"] {
+        assert_eq!(status(end).await, 200, "{end}");
+    }
+    for end in ["db", "web?tag=b", "web?consistent"] {
+        assert_eq!(status(end).await, 500, "{end}");
+    }
+}
+
+#[tokio::test]
+async fn the_locality_of_a_service_gets_a_warning() {
+    let body = r#"{"Name": "web", "Locality": {"Region": "eu-west-1"}}"#;
+    let got = start().client.send("PUT", "/v1/agent/service/register", &[], body).await;
+    assert_eq!(got.status, 200);
+    assert!(got.header("x-causeway-warning").contains("Locality"));
+}

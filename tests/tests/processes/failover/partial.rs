@@ -74,6 +74,37 @@ async fn an_agent_without_failover_lists_failed_instances() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failed_local_instances_follow_their_substitutes_unless_the_caller_asks_for_passing() {
+    let cluster = start(json!({ "min_healthy": 1 })).await;
+    set_status(&cluster, 0, "critical").await;
+    set_status(&cluster, 1, "passing").await;
+    let client = cluster.agents[cluster.clients("dc1")[0]].client();
+    wait_until_served_by(&client, WEB, &[1]).await;
+
+    let all = client.get("/v1/health/service/web").await.unwrap();
+    let rows: Vec<Value> = serde_json::from_slice(&all.body).unwrap();
+    let addresses = Vec::from_iter(rows.iter().map(|row| &row["Node"]["Address"]));
+    assert_eq!(addresses, [ADDRESSES[1], ADDRESSES[0]]);
+    assert_eq!(all.header("x-causeway-served-dc"), "dc2");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_health_url_outlasts_the_servers() {
+    let mut cluster = start(json!({ "min_healthy": 1 })).await;
+    set_status(&cluster, 0, "passing").await;
+    let client = cluster.agents[cluster.clients("dc1")[0]].client();
+    let serves = async || client.get("/v1/federation/serves/web").await.unwrap().ok().map(drop);
+    until(timeouts::CHANGE, "dc1 serves web", async || serves().await.map_err(|it| it.to_string()))
+        .await;
+
+    for dc in cluster.datacenters() {
+        let server = cluster.servers(&dc)[0];
+        cluster.agents[server].kill();
+    }
+    serves().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_port_of_the_health_url_follows_the_shares_and_has_nothing_else() {
     const PORT: u16 = 8580;
     let mut cluster = start(json!({ "weights": { "dc1": 70, "dc2": 30 } })).await;

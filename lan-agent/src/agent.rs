@@ -52,6 +52,7 @@ use crate::{
     limits::large_bodies::LargeBodies,
     local::LocalServices,
     metrics::AgentMetrics,
+    path_checks::remote_lookups::RemoteLookups,
     pool::{LanPool, event_log::EventLog},
     servers::{coalescer::Coalescer, rpc_client::RpcClient},
     tokens::{AgentTokens, cache::TokenCache},
@@ -138,6 +139,7 @@ pub struct Agent {
     /// Shared calls of lookups that accept a stale or cached answer.
     fetches: Coalescer<CacheKey>,
     pub(crate) leaves: LeafTable,
+    pub(crate) remote_lookups: RemoteLookups,
     /// For short timeouts of requests.
     pub(crate) timer: Arc<CoarseTimer>,
     pub metrics: AgentMetrics,
@@ -177,6 +179,7 @@ impl Agent {
             lookups: Coalescer::default(),
             fetches: Coalescer::default(),
             leaves: LeafTable::default(),
+            remote_lookups: RemoteLookups::default(),
             timer: Arc::default(),
             metrics: AgentMetrics::resolve(),
             process,

@@ -34,7 +34,9 @@ declare -A pid_of
 start() { # NODE ADDRESS DC FLAGS...
   local node=$1 address=$2 dc=$3
   shift 3
+  # Instances have invented addresses, which no packet must be sent to.
   "$binary" agent -node "$node" -bind "$address" -client "$address" -datacenter "$dc" \
+    -hcl 'path_checks { networks = ["127.0.0.0/8"] }' \
     -data-dir "$work/$node" "$@" >>"$work/$node.log" 2>&1 &
   pids+=($!)
   pid_of[$node]=$!

@@ -125,6 +125,10 @@ class Candidate(System):
     name = "candidate"
     binary = Path(os.environ.get("CANDIDATE", RELEASE)).resolve()
 
+    def config(self, node: Node, peers: list[Node], remotes: list[Node]) -> dict[str, object]:
+        # Instances have invented addresses, which no packet must be sent to.
+        return super().config(node, peers, remotes) | {"path_checks": {"networks": ["127.0.0.0/8"]}}
+
 
 SYSTEMS: dict[str, type[System]] = {system.name: system for system in (Consul, ConsulFast, Candidate)}
 

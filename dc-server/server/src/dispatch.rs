@@ -45,6 +45,7 @@ use api::{
     },
 };
 use client::forward_proxy::ForwardProxies;
+use lan_agent::path_checks::prober::PathProber;
 use raft::{LeadershipStatus, RaftLeader, coordinates::CoordinateWriter};
 use tokio::time::{Instant, timeout_at};
 use topology::{Datacenter, NodeRole, Primary};
@@ -130,6 +131,8 @@ pub struct Features {
     pub joins_wan: bool,
     /// For requests to identity providers.
     pub proxies: ForwardProxies,
+    /// Tests the ports of local instances for the path checks of other datacenters; `None` if path checks are turned off.
+    pub path_prober: Option<PathProber>,
 }
 
 impl Dispatcher {
@@ -151,7 +154,12 @@ impl Dispatcher {
 
         Arc::new(Self {
             context: context(),
-            failover: FailoverHandlers::new(&shared, &failover, traffic.clone()),
+            failover: FailoverHandlers::new(
+                &shared,
+                &failover,
+                traffic.clone(),
+                features.path_prober,
+            ),
             lookups: failover,
             mesh: Arc::new(MeshRequests { context: context(), config: features.mesh, traffic }),
             keyring: Keyring::new(context(), features.gossip_key.0),

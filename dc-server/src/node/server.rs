@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use api::ordered_watch::OrderedReceiver;
 use lan_agent::{
+    path_checks::prober::PathProber,
     pool::LanPool,
     servers::{link_client::LinkStatePuller, server_status::ServerStatus},
 };
@@ -178,6 +179,7 @@ fn start_features(
         data_dir: config.data_dir.clone(),
         joins_wan: !config.join_wan.is_empty(),
         proxies: environment.proxies.clone(),
+        path_prober: config.path_checks.clone().map(|checks| PathProber::new(checks.networks)),
     };
     let server = ServerAgent::new(Dispatcher::new(context, features));
     tasks.extend(wan::tasks(config, environment.seed, &server, promotions, replication));

@@ -35,7 +35,8 @@ pub struct PathFailure {
     /// An address and its error.
     #[serde(rename = "e")]
     pub error: Text,
-    /// The agents that have failed, if all have. Empty if some callers can connect; `error` then names the others.
+    /// The agents that have failed, if all have; only one of them without `path_checks.enabled`. Empty if some callers can
+    /// connect; `error` then names the others.
     #[serde(rename = "a")]
     pub agents: Vec<Text>,
 }
@@ -78,7 +79,7 @@ pub struct CallerLimitTable {
 }
 
 impl PathFailure {
-    /// A single agent may have a broken network itself, so its failures move no lookups.
+    /// A single agent may have a broken network itself, so its failures make no lookups skip a datacenter.
     pub fn is_confirmed(&self) -> bool {
         self.agents.len() >= 2
     }

@@ -103,6 +103,7 @@ async fn resolve(agent: &Arc<Agent>, request: LookupRequest) -> Result<LookupAns
         }
     };
     disconnected::derive_index(agent, &request, &mut found);
+    agent.remote_lookups.record(&request.key, &found.answer.meta, &agent.config.me.dc);
     Ok(found)
 }
 

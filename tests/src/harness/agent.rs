@@ -282,5 +282,7 @@ pub fn base_config(name: &str, dc: &str, host: IpAddr, dir: &Path) -> Value {
         "retry_interval": "500ms",
         "retry_interval_wan": "500ms",
         "ports": { "dns": -1, "https": -1 },
+        // Tests register instances at invented addresses, which no packet must be sent to.
+        "path_checks": { "networks": ["127.0.0.0/8"] },
     })
 }

@@ -185,6 +185,7 @@ impl NodeStart {
             data_dir: None,
             joins_wan: federation.is_some(),
             proxies: Default::default(),
+            path_prober: None,
         };
         let dispatch = Dispatcher::new(context, features);
         let search = self.cluster_search(&link, &pool, federation.as_ref());

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use lan_agent::path_checks::prober::PathProber;
 use parking_lot::Mutex;
 
 use super::{
@@ -29,9 +30,13 @@ impl FailoverHandlers {
         context: &Arc<Context>,
         failover: &Arc<Failover>,
         traffic: Arc<TrafficTable>,
+        prober: Option<PathProber>,
     ) -> Self {
-        let signals =
-            Arc::new(SignalRequests { context: context.clone(), failover: failover.clone() });
+        let signals = Arc::new(SignalRequests {
+            context: context.clone(),
+            failover: failover.clone(),
+            prober,
+        });
         let usage = Arc::new(UsageRequests {
             context: context.clone(),
             failover: failover.clone(),

@@ -1,7 +1,8 @@
 //! What callers experience: whether they can connect to the instances that would take over (a
 //! path), and how many of their requests fail. Both are findings of the readiness, and can move
 //! lookups away by lowering the ceiling of a target ([`super::decision::ceiling`]): a path if it fails for all
-//! agents and these are at least two, and errors if the policy's `on_errors` is `move`.
+//! agents and these are at least two, and errors if the policy's `on_errors` is `move`. A path that fails with less
+//! evidence only ends a hold-down time or an overflow.
 //!
 //! ```text
 //! agents ──▶ paths (what to probe: routes, probes) ─────┐

@@ -12,7 +12,7 @@ use api::{
     go_json,
     rpc::{
         feed::{PREFIX_LEN_MAX, PREFIXES_MAX},
-        path_check::{SCOPE_NAMES_MAX, ServiceScope},
+        path_check::{PathCheckMode, SCOPE_NAMES_MAX, ServiceScope},
     },
 };
 use ipnet::IpNet;
@@ -194,7 +194,7 @@ impl ConfigBuilder<'_> {
         self.is_requested("practice", &["interval", "windows"], remedy).then_some(schedule)
     }
 
-    /// Returns `None` unless they are enabled.
+    /// Returns `None` if they are turned off.
     pub(super) fn path_checks(&mut self) -> Option<PathCheckSettings> {
         let [services, exclude] = ["path_checks.services", "path_checks.exclude"].map(|path| {
             let name = |text: &str| {
@@ -213,8 +213,12 @@ impl ConfigBuilder<'_> {
             |text: &str| text.parse().ok().or(text.parse::<IpAddr>().ok().map(IpNet::from));
         let networks =
             self.each("path_checks.networks", network, "networks such as \"10.2.0.0/16\"");
-        let settings = PathCheckSettings { scope: ServiceScope { services, exclude }, networks };
-        self.bool("path_checks.enabled").then_some(settings)
+        let mode = match self.optional_bool("path_checks.enabled") {
+            Some(true) => PathCheckMode::Always,
+            None => PathCheckMode::WhileMoved,
+            Some(false) => return None,
+        };
+        Some(PathCheckSettings { mode, scope: ServiceScope { services, exclude }, networks })
     }
 
     /// Parses all texts of a list, which must have the `expected` format.

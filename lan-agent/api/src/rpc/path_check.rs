@@ -19,6 +19,31 @@ pub const ADDRESSES_MAX: usize = 4;
 /// Most names in each list of a [`ServiceScope`].
 pub const SCOPE_NAMES_MAX: usize = 256;
 
+/// Most services that an agent checks with [`PathCheckMode::WhileMoved`].
+pub const MOVED_SERVICES_MAX: usize = 32;
+
+/// When an agent checks a path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PathCheckMode {
+    /// `path_checks.enabled = true`.
+    Always,
+    /// The default: while the lookups of a service that the agent's callers use are in another datacenter.
+    WhileMoved,
+}
+
+/// What the instances of a service listen for, as a server of their own datacenter has found.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PortProtocol {
+    /// Nothing listens, or the server cannot reach the instances.
+    #[default]
+    Unknown,
+    /// Only UDP.
+    Udp,
+    Tcp,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathCheckRequest {
     pub node: Text,
@@ -62,6 +87,9 @@ pub struct PathAssignment {
     pub probes: Vec<PathProbe>,
     /// Whether enough other agents check the paths, so that this agent only needs to ask now and then.
     pub is_spare: bool,
+    /// With [`PathCheckMode::WhileMoved`]: whether none of the agent's services has moved lookups any more.
+    #[serde(default)]
+    pub is_idle: bool,
     /// A datacenter with services that the agent would check, but that its token may not read.
     pub denied_in: Option<Datacenter>,
 }

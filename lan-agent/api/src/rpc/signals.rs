@@ -17,6 +17,10 @@ use crate::{
 pub enum SignalRequest {
     /// Reports the results of path checks, and returns a [`super::path_check::PathAssignment`].
     CheckPaths(PathCheckRequest),
+    /// The same with [`super::path_check::PathCheckMode::WhileMoved`]. The scope names the services that the callers use.
+    CheckMovedPaths(PathCheckRequest),
+    /// Returns the [`super::path_check::PortProtocol`] of the local instances of each of these services.
+    FindProtocols { services: Vec<Text> },
     /// `/v1/federation/failover/errors`: the reported requests and errors of one service, or of all.
     ErrorRates { service: Option<Text>, scope: FederationScope },
     /// Returns what is reported about the local instances of these services, and of all services with errors.
@@ -27,29 +31,34 @@ pub enum SignalRequest {
 impl SignalRequest {
     pub(super) fn effect(&self) -> Effect {
         match self {
-            Self::CheckPaths(_) => Effect::Write,
-            Self::ErrorRates { .. } | Self::ErrorObservers { .. } => Effect::Read,
+            Self::CheckPaths(_) | Self::CheckMovedPaths(_) => Effect::Write,
+            Self::ErrorRates { .. } | Self::ErrorObservers { .. } | Self::FindProtocols { .. } => {
+                Effect::Read
+            }
         }
     }
 
     pub(super) fn priority(&self) -> Priority {
         match self {
-            Self::CheckPaths(_) => Priority::Essential,
+            Self::CheckPaths(_) | Self::CheckMovedPaths(_) => Priority::Essential,
             Self::ErrorRates { .. } => Priority::Normal,
-            Self::ErrorObservers { .. } => Priority::Internal,
+            Self::ErrorObservers { .. } | Self::FindProtocols { .. } => Priority::Internal,
         }
     }
 
     pub(super) fn requirement(&self) -> Requirement<'_> {
         match self {
-            Self::CheckPaths(check) => exact(Resource::Node, Access::Write, &check.node),
+            Self::CheckPaths(check) | Self::CheckMovedPaths(check) => {
+                exact(Resource::Node, Access::Write, &check.node)
+            }
             Self::ErrorRates { .. } => Requirement::Filtered,
-            Self::ErrorObservers { .. } => Requirement::Server,
+            Self::ErrorObservers { .. } | Self::FindProtocols { .. } => Requirement::Server,
         }
     }
 
     pub(super) fn written_len(&self) -> usize {
-        let Self::CheckPaths(PathCheckRequest { node, scope, .. }) = self else { return 0 };
+        let (Self::CheckPaths(check) | Self::CheckMovedPaths(check)) = self else { return 0 };
+        let PathCheckRequest { node, scope, .. } = check;
         scope.services.iter().chain(&scope.exclude).chain([node]).map(|name| name.len()).sum()
     }
 }

@@ -44,3 +44,52 @@ async fn a_closed_port_at_the_wan_address_is_a_finding_until_it_opens() {
     let _listener = TcpListener::bind(wan).await.unwrap();
     wait_for_readiness(&|out| !out.contains("cannot reach") && out.contains(untested)).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn by_default_a_blocked_path_ends_the_hold_down() {
+    let dc = |dc, clients| DatacenterSpec { dc, servers: 1, clients };
+    let mut cluster = Cluster::plan(&[dc("dc1", 1), dc("dc2", 0)]);
+    let failover = json!({ "min_healthy": 1, "hold_down": "1h" });
+    for agent in &mut cluster.agents {
+        agent.configure(json!({ "failover": failover, "translate_wan_addrs": true }));
+    }
+    cluster.launch().await;
+    cluster.wait_for_mirrors().await;
+
+    // The instances listen on their own address, but not on the one that other datacenters get.
+    let host = cluster.spare_host(1);
+    let _listener = TcpListener::bind((host, 7001)).await.unwrap();
+    let server = |dc| &cluster.agents[cluster.servers(dc)[0]];
+    let register = async |dc, status: &str| {
+        let service = json!({
+            "Name": "web", "Address": host, "Port": 7001,
+            "TaggedAddresses": { "wan": { "Address": host, "Port": 7000 } },
+            "Check": { "TTL": "1h", "Status": status },
+        });
+        let client = server(dc).client();
+        client.put("/v1/agent/service/register", service.to_string()).await.unwrap().ok().unwrap();
+    };
+    let caller = cluster.agents[cluster.clients("dc1")[0]].client();
+    let wait_until_served_by = async |dc: &str| {
+        until(2 * timeouts::CHANGE, &format!("{dc} answers"), async || {
+            let found = caller.get("/v1/health/service/web?passing").await.unwrap();
+            let is_served = found.header("x-causeway-served-dc") == dc && found.text() != "[]";
+            is_served.then_some(()).ok_or(found.text().to_owned())
+        })
+        .await;
+    };
+    let set_check = async |verb: &str| {
+        let path = format!("/v1/agent/check/{verb}/service:web");
+        server("dc1").client().put(&path, "").await.unwrap().ok().unwrap();
+    };
+
+    register("dc1", "passing").await;
+    wait_until_served_by("dc1").await;
+    register("dc2", "passing").await;
+    set_check("fail").await;
+    wait_until_served_by("dc2").await;
+    server("dc1").wait_for_log("callers cannot reach the instances that would take over").await;
+    wait_until_served_by("dc2").await;
+    set_check("pass").await;
+    wait_until_served_by("dc1").await;
+}

@@ -19,6 +19,7 @@ use wan_federation::{DatacenterHealth, health::Degradation};
 use super::{
     ceiling::{Evidence, TargetStatus},
     plan::{FailoverPlan, gateway_lookup},
+    shares::keeper,
 };
 use crate::failover::facts::{
     outages::MirrorState,
@@ -98,7 +99,13 @@ impl<'a> Targets<'a> {
         requested: Candidate,
     ) -> Result<Vec<Candidate>, RpcError> {
         let others = self.plan.targets[1..].iter().map(|target| self.candidate(target));
-        [Ok(requested)].into_iter().chain(others).collect()
+        let mut all: Vec<_> =
+            [Ok(requested)].into_iter().chain(others).collect::<Result<_, _>>()?;
+        let statuses = Vec::from_iter(all.iter().map(|candidate| candidate.status));
+        if let Some(at) = keeper(&self.plan.policy, &statuses) {
+            all[at].status.keeps_lookups = true;
+        }
+        Ok(all)
     }
 
     /// Returns whether the requested instances answer although their checks fail ([`super::check_limit`]). A drain
@@ -131,6 +138,7 @@ impl<'a> Targets<'a> {
         let health = view.health(dc);
         let mirror = view.mirror_state(dc);
         let limit = view.caller_limit(dc, &target.service);
+        let path = limit.and_then(|limit| limit.path.as_ref());
         let errors = limit
             .and_then(|limit| limit.errors)
             .filter(|_| policy.on_errors == ErrorResponse::Move);
@@ -152,9 +160,8 @@ impl<'a> Targets<'a> {
                         Degradation::Lossy | Degradation::Slow | Degradation::Leaderless
                     )
                 ),
-            is_blocked: limit
-                .and_then(|limit| limit.path.as_ref())
-                .is_some_and(PathFailure::is_confirmed),
+            is_blocked: path.is_some_and(PathFailure::is_confirmed),
+            has_failed_path: path.is_some_and(|failure| !failure.agents.is_empty()),
             errors: errors.map(|errors| errors.percent),
             drained: view.drained_percent(dc, &target.service),
             weight: policy.mode.weights().and_then(|weights| weights.get(dc)).copied().unwrap_or(0),

@@ -47,6 +47,10 @@ pub struct TargetStatus {
     pub is_degraded: bool,
     /// Whether several agents have tested connections to the target's instances, and have failed.
     pub is_blocked: bool,
+    /// Whether all agents that test these connections have failed, even if that is too little evidence to skip the target.
+    pub has_failed_path: bool,
+    /// Whether the target's hold-down time and overflow have ended, because they sent lookups to a failed path.
+    pub keeps_lookups: bool,
     /// The percentage of its lookups that the target keeps while errors move the rest away; `None` without
     /// such a move.
     pub errors: Option<u8>,
@@ -214,6 +218,7 @@ impl Ceiling {
             || target.drained == 100
             || (policy.overflows() && target.is_below_half());
         let instances = match target.fulfilment(policy) {
+            _ if target.keeps_lookups && target.is_usable() => 1.0,
             fulfilment @ ..1.0 if policy.mode == FailoverMode::Spill => fulfilment,
             ..1.0 => 0.0,
             _ if is_proportional => target.health(policy, target.normal).min(1.0),
@@ -227,7 +232,8 @@ impl Ceiling {
             degraded: 1.0,
             path: f64::from(!target.is_blocked),
             errors: f64::from(target.errors.unwrap_or(100)) / 100.0,
-            stored: f64::from(target.stored.unwrap_or(100)) / 100.0,
+            stored: f64::from(target.stored.filter(|_| !target.keeps_lookups).unwrap_or(100))
+                / 100.0,
             evidence: target.evidence,
         }
     }

@@ -73,6 +73,21 @@ pub(crate) fn divide(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Vec<f
     Division::new(policy, targets, &ceilings(policy, targets), LOAD_MAX).shares
 }
 
+/// Returns the target whose hold-down time or overflow ends, because it sends lookups to a later target whose path has failed.
+pub(crate) fn keeper(policy: &FailoverPolicy, targets: &[TargetStatus]) -> Option<usize> {
+    if !targets.iter().any(|target| target.has_failed_path) {
+        return None;
+    }
+    let ceilings = ceilings(policy, targets);
+    let shares = divide(policy, targets);
+    let failed =
+        (0..targets.len()).rfind(|at| targets[*at].has_failed_path && shares[*at] > 0.0)?;
+    (0..failed).find(|at| {
+        let has_hold = Hold::of(policy, &targets[*at], &ceilings[*at]) != Hold::default();
+        !has_hold && !targets[*at].has_failed_path && ceilings[*at].value() < 1.0
+    })
+}
+
 /// Returns the share that the target at index `at` would get if it were intact, while the others stay as they
 /// are.
 pub(crate) fn intact_share(policy: &FailoverPolicy, targets: &[TargetStatus], at: usize) -> f64 {

@@ -12,6 +12,7 @@ use proptest::prelude::*;
 use serde_json::json;
 use state::{
     WriteOp,
+    caller_limits::{CallerLimit, LimitChange, PathFailure},
     failovers::{ServiceFailover, StoredCeiling},
     rebuild::{GlobalRecords, RebuildStep},
     sizes::{InstanceFilter, LookupScope, ServiceSizes, TargetSize},
@@ -87,6 +88,35 @@ fn only_a_lossy_or_leaderless_datacenter_loses_lookups() {
     assert_eq!(with(Degradation::Partial), ("5 in dc2".into(), Reason::NotRegistered));
     for degradation in [Degradation::Lossy, Degradation::Slow, Degradation::Leaderless] {
         assert_eq!(with(degradation), ("5 in dc3".into(), Reason::Degraded));
+    }
+}
+
+#[test]
+fn a_path_that_one_agent_fails_to_use_ends_an_overflow_and_a_hold_down_but_is_not_skipped() {
+    let with_failed_path = |federation: &mut TestFederation, number| {
+        let path = Some(PathFailure { error: "no response".into(), agents: vec!["n1".into()] });
+        let after = CallerLimit { path, ..CallerLimit::default() };
+        let key = ("web".into(), dc(number));
+        let changes = vec![LimitChange { key, before: CallerLimit::default(), after }];
+        federation.write(1, &WriteOp::SetCallerLimits { changes });
+        let view = federation.views().remove(0);
+        let limits = view.rules().caller_limits().clone();
+        let observations = Observations { limits, ..Default::default() };
+        answer(&view.with_observations(Arc::new(observations)), &web()).0
+    };
+
+    let mut overflowing = federation("web", &[10, 10, 10]);
+    overflowing.register(1, "web", "a", 2, 8);
+    assert_eq!(with_failed_path(&mut overflowing, 3), "2 in dc1, 10 in dc2");
+    assert_eq!(with_failed_path(&mut overflowing, 2), "2 in dc1");
+    overflowing.register(1, "web", "a", 0, 10);
+    assert_eq!(with_failed_path(&mut overflowing, 2), "10 in dc2");
+
+    for (returns, expected) in [(ReturnMode::Auto, "2 in dc1"), (ReturnMode::Manual, "3 in dc2")] {
+        let mut waiting = federation("web", &[2, 3, 3]);
+        waiting.policy = Some(FailoverPolicy { returns, ..FailoverPolicy::default() });
+        waiting.store_failover(1, "web", waiting_for("web in dc1"));
+        assert_eq!(with_failed_path(&mut waiting, 2), expected);
     }
 }
 

@@ -462,7 +462,7 @@ fn failed_paths(view: &FederationView, decision: &Decision) -> Vec<FailedPath> {
         let error = match failure.agents.len() {
             0 => format!("{error}; lookups still use the path"),
             1 => format!(
-                "{error}, from {agents}; lookups only avoid the path if a second agent checks it"
+                "{error}, from {agents}; lookups only skip the datacenter if two agents have path_checks.enabled"
             ),
             _ => format!("{error}, from {agents}"),
         };

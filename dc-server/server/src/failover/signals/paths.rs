@@ -6,7 +6,10 @@
 //!
 //! A few agents check all paths, and the others wait as spares. Servers have places of their own, so they keep no
 //! client agent out. While the agents agree, a spare replaces the client agent that has served longest, so that in time
-//! every machine is tested.
+//! every machine is tested. Agents without `path_checks.enabled` only check the paths of moved lookups that no other agent
+//! covers, and their failures count as those of one agent, which never makes lookups skip a datacenter.
+//!
+//! A probe uses TCP. So before a failure counts, a server in the instances' own datacenter finds out what they listen for.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +18,9 @@ use std::{
 
 use api::{
     catalog::Text,
-    rpc::path_check::{PROBES_MAX, PathOutcome, ServicePath, ServiceScope},
+    rpc::path_check::{
+        PROBES_MAX, PathCheckMode, PathOutcome, PortProtocol, ServicePath, ServiceScope,
+    },
 };
 use serde::{Deserialize, Serialize};
 use state::caller_limits::PathFailure;
@@ -30,8 +35,14 @@ const AGENTS_PER_SCOPE_MAX: usize = 3;
 /// The same for all scopes together.
 const AGENTS_MAX: usize = 12;
 
+/// Maximum number of agents that check moved lookups. Each of them only checks the services of its own callers.
+const MOVED_AGENTS_MAX: usize = 32;
+
+/// How often the protocol of the instances is tested again while probes fail.
+const PROTOCOL_INTERVAL: Duration = Duration::from_secs(30);
+
 /// An agent that has not asked for an assignment for this long is considered stopped. A round of probes that
-/// all time out takes up to eleven seconds.
+/// all time out takes up to nine seconds.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How often a spare may replace a checking agent.
@@ -45,11 +56,14 @@ pub(super) struct PathTable {
     paths: BTreeMap<ServicePath, BTreeMap<PathRoute, RouteState>>,
     /// When the next spare may replace a checking agent.
     next_rotation: Duration,
+    /// Whether an agent has a new scope, whose paths may be missing.
+    has_new_scope: bool,
 }
 
 /// How many paths of a datacenter are checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathCoverage {
+    /// The agents that check all the time.
     pub agents: usize,
     pub paths: usize,
     /// The paths that have no result yet, or that no agent is responsible for now.
@@ -59,12 +73,16 @@ pub struct PathCoverage {
     /// How many of the untested paths only have addresses that the agents may not connect to.
     #[serde(default)]
     pub skipped: usize,
+    /// How many of the untested paths lead to instances that only listen on UDP.
+    #[serde(default)]
+    pub udp: usize,
 }
 
 #[derive(Debug)]
 struct CheckingAgent {
     scope: ServiceScope,
     is_server: bool,
+    mode: PathCheckMode,
     admitted_at: Duration,
     assigned_at: Duration,
     /// The route of each path in the agent's last assignment. Its results only name the path.
@@ -78,6 +96,8 @@ struct RouteState {
     /// A caller that uses the route; `None` if the route is only assumed.
     caller: Option<Text>,
     results: RouteResults,
+    /// What the instances listen for, with the time of the test. It is only tested once a probe has failed.
+    protocol: Option<(PortProtocol, Duration)>,
 }
 
 impl PathTable {
@@ -93,10 +113,28 @@ impl PathTable {
         }
     }
 
-    /// Forgets the agents that have stopped, and returns whether any remain.
-    pub(super) fn has_agents(&mut self, now: Duration) -> bool {
+    /// Returns whether the paths should be planned again at once.
+    pub(super) fn has_new_scope(&self) -> bool {
+        self.has_new_scope
+    }
+
+    /// Returns the services whose paths the agents need; `None` for all services.
+    pub(super) fn wanted_services(&mut self, now: Duration) -> Option<BTreeSet<Text>> {
+        self.forget_stopped(now);
+        self.has_new_scope = false;
+        let named = |agent: &CheckingAgent| {
+            (agent.mode == PathCheckMode::WhileMoved).then(|| agent.scope.services.clone())
+        };
+        let lists: Option<Vec<_>> = self.agents.values().map(named).collect();
+        Some(lists?.into_iter().flatten().collect())
+    }
+
+    fn forget_stopped(&mut self, now: Duration) {
         self.agents.retain(|_, agent| now < agent.assigned_at + AGENT_TIMEOUT);
-        !self.agents.is_empty()
+    }
+
+    pub(super) fn dismiss(&mut self, node: &Text) {
+        self.agents.remove(node);
     }
 
     /// Registers an agent for path checks, or updates its scope. Returns `false` if there are enough agents,
@@ -108,14 +146,59 @@ impl PathTable {
         is_permitted: impl Fn(&ServicePath) -> bool,
         now: Duration,
     ) -> bool {
-        self.has_agents(now);
+        self.forget_stopped(now);
+        let is_moved = agent.mode == PathCheckMode::WhileMoved;
         if let Some(known) = self.agents.get_mut(agent.node) {
+            self.has_new_scope |= is_moved && known.scope != *scope;
             known.scope.clone_from(scope);
             known.is_server = agent.is_server;
+            known.mode = agent.mode;
             return true;
         }
 
-        let same_kind = || self.agents.values().filter(|known| known.is_server == agent.is_server);
+        let has_place = match agent.mode {
+            PathCheckMode::Always => self.make_place(agent, scope, is_permitted, now),
+            PathCheckMode::WhileMoved => self.needs_agent(agent, scope),
+        };
+        if has_place {
+            self.has_new_scope |= is_moved;
+            let admitted = CheckingAgent {
+                scope: scope.clone(),
+                is_server: agent.is_server,
+                mode: agent.mode,
+                admitted_at: now,
+                assigned_at: now,
+                assigned: BTreeMap::new(),
+                denied: BTreeSet::new(),
+            };
+            self.agents.insert(agent.node.clone(), admitted);
+        }
+        has_place
+    }
+
+    /// Returns whether one of the moved services in `scope` has too few agents.
+    fn needs_agent(&self, agent: Checker<'_>, scope: &ServiceScope) -> bool {
+        let is_moved = |known: &&CheckingAgent| known.mode == PathCheckMode::WhileMoved;
+        let lacks_agents = |service: &Text| {
+            let covering = self.agents.values().filter(|known| known.scope.contains(service));
+            let peers = covering.clone().filter(|known| known.is_server == agent.is_server);
+            covering.clone().all(|known| is_moved(&known)) && peers.count() < AGENTS_PER_SCOPE_MAX
+        };
+        self.agents.values().filter(is_moved).count() < MOVED_AGENTS_MAX
+            && scope.services.iter().any(lacks_agents)
+    }
+
+    /// Returns whether there is a place for an agent that checks all the time. It may take the place of another one.
+    fn make_place(
+        &mut self,
+        agent: Checker<'_>,
+        scope: &ServiceScope,
+        is_permitted: impl Fn(&ServicePath) -> bool,
+        now: Duration,
+    ) -> bool {
+        let is_same_kind =
+            |known: &&CheckingAgent| (known.is_server, known.mode) == (agent.is_server, agent.mode);
+        let same_kind = || self.agents.values().filter(is_same_kind);
         let peers = same_kind().filter(|known| known.scope == *scope).count();
         if peers >= AGENTS_PER_SCOPE_MAX || same_kind().count() >= AGENTS_MAX {
             if peers == 0 {
@@ -130,15 +213,6 @@ impl PathTable {
         }
 
         self.next_rotation = now + ROTATION_INTERVAL;
-        let admitted = CheckingAgent {
-            scope: scope.clone(),
-            is_server: agent.is_server,
-            admitted_at: now,
-            assigned_at: now,
-            assigned: BTreeMap::new(),
-            denied: BTreeSet::new(),
-        };
-        self.agents.insert(agent.node.clone(), admitted);
         true
     }
 
@@ -159,6 +233,7 @@ impl PathTable {
         let peers = self.agents.iter().filter(|(_, agent)| {
             is_settled
                 && !agent.is_server
+                && agent.mode == PathCheckMode::Always
                 && agent.scope == *scope
                 && denied.is_subset(&agent.denied)
         });
@@ -236,6 +311,32 @@ impl PathTable {
         assigned
     }
 
+    /// Returns the paths with a failed probe whose protocol is not known, or was tested long ago.
+    pub(super) fn needing_protocol(&self, now: Duration) -> impl Iterator<Item = &ServicePath> {
+        let needs_test = move |route: &RouteState| {
+            route.results.has_failed_probe()
+                && route.protocol.is_none_or(|(_, at)| now >= at + PROTOCOL_INTERVAL)
+        };
+        let paths = self.paths.iter();
+        paths
+            .filter(move |(_, routes)| routes.get(&PathRoute::Instances).is_some_and(needs_test))
+            .map(|(path, _)| path)
+    }
+
+    /// Records the protocol of a path's instances; `None` if their datacenter has not answered.
+    pub(super) fn record_protocol(
+        &mut self,
+        path: &ServicePath,
+        found: Option<PortProtocol>,
+        now: Duration,
+    ) {
+        let routes = self.paths.get_mut(path);
+        if let Some(route) = routes.and_then(|routes| routes.get_mut(&PathRoute::Instances)) {
+            let known = route.protocol.map(|(protocol, _)| protocol);
+            route.protocol = Some((found.or(known).unwrap_or_default(), now));
+        }
+    }
+
     /// Combines the verdicts about the routes of a path. Lookups only avoid it if all routes have failed. Otherwise the
     /// failure of a route with a known caller is a failure for some callers.
     pub(super) fn verdict(&self, path: &ServicePath) -> PathVerdict {
@@ -243,10 +344,10 @@ impl PathTable {
         let checkers = checkers(&self.agents, path);
         let mut failures = Vec::new();
         let mut others = Vec::new();
-        for route in routes.values() {
-            match route.results.verdict(&checkers) {
-                PathVerdict::Failed(failure) => failures.push((failure, &route.caller)),
-                verdict => others.push((verdict, &route.caller)),
+        for (route, state) in routes {
+            match state.verdict(*route, &checkers) {
+                PathVerdict::Failed(failure) => failures.push((failure, &state.caller)),
+                verdict => others.push((verdict, &state.caller)),
             }
         }
         failures.sort_by_key(|(failure, _)| failure.agents.len());
@@ -291,11 +392,9 @@ impl PathTable {
     }
 
     pub(super) fn coverage(&self) -> PathCoverage {
-        let mut coverage = PathCoverage {
-            agents: self.agents.len(),
-            paths: self.paths.len(),
-            ..Default::default()
-        };
+        let agents = self.agents.values().filter(|agent| agent.mode == PathCheckMode::Always);
+        let mut coverage =
+            PathCoverage { agents: agents.count(), paths: self.paths.len(), ..Default::default() };
         for (path, routes) in &self.paths {
             if matches!(self.verdict(path), PathVerdict::Pending | PathVerdict::Unchecked) {
                 coverage.untested += 1;
@@ -303,17 +402,52 @@ impl PathTable {
                     usize::from(self.agents.values().any(|agent| agent.denied.contains(path)));
                 coverage.skipped +=
                     usize::from(routes.values().any(|route| route.results.is_skipped()));
+                let is_udp =
+                    |route: &RouteState| matches!(route.protocol, Some((PortProtocol::Udp, _)));
+                coverage.udp += usize::from(routes.values().any(is_udp));
             }
         }
         coverage
     }
 }
 
+impl RouteState {
+    /// If even their own datacenter cannot connect to the instances, the fault may not be in the path. Only operators who have
+    /// turned the checks on want to know that.
+    fn verdict(&self, route: PathRoute, checkers: &[Checker<'_>]) -> PathVerdict {
+        let mut failure = match self.results.verdict(checkers) {
+            PathVerdict::Failed(failure) => failure,
+            verdict => return verdict,
+        };
+        let is_enabled = checkers.iter().any(|checker| checker.mode == PathCheckMode::Always);
+        if !is_enabled {
+            failure.agents.truncate(1);
+        }
+
+        match (route, self.protocol) {
+            (PathRoute::Mesh(_), _) | (_, Some((PortProtocol::Tcp, _))) => {
+                PathVerdict::Failed(failure)
+            }
+            (_, Some((PortProtocol::Unknown, _))) if is_enabled => PathVerdict::Failed(failure),
+            (_, Some((PortProtocol::Unknown | PortProtocol::Udp, _))) => PathVerdict::Unchecked,
+            (_, None) => PathVerdict::Pending,
+        }
+    }
+}
+
+/// Returns the agents that are responsible for a path. Agents that check all the time go before the others.
 fn checkers<'a>(agents: &'a Agents, path: &ServicePath) -> Vec<Checker<'a>> {
     let responsible = agents
         .iter()
         .filter(|(_, agent)| agent.scope.contains(&path.service) && !agent.denied.contains(path));
-    responsible.map(|(node, agent)| Checker { node, is_server: agent.is_server }).collect()
+    let checker = |(node, agent): (&'a Text, &CheckingAgent)| Checker {
+        node,
+        is_server: agent.is_server,
+        mode: agent.mode,
+    };
+    let (enabled, others): (Vec<_>, Vec<_>) =
+        responsible.map(checker).partition(|checker| checker.mode == PathCheckMode::Always);
+    if enabled.is_empty() { others } else { enabled }
 }
 
 #[cfg(test)]

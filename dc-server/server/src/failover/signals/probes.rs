@@ -3,7 +3,7 @@
 use api::{
     catalog::{CatalogLookup, Text},
     gateway_mode::GatewayMode,
-    rpc::path_check::{ADDRESSES_MAX, PathProbe, ServicePath},
+    rpc::path_check::{ADDRESSES_MAX, PathProbe, PortProtocol, ServicePath},
 };
 use primitives::hash::rank;
 use topology::Datacenter;
@@ -55,6 +55,15 @@ pub(super) fn probe(
         }
     };
     PathProbe { path, addresses, is_gateway: route.has_gateway(), trust_domain }
+}
+
+/// Returns what the health checks of a service's local instances say about their ports. A check over TCP says nothing, because it
+/// may use another port.
+pub(super) fn checked_protocol(view: &FederationView, service: &Text) -> PortProtocol {
+    let instances = view.rules().catalog().instances(service);
+    let mut checks = instances.flat_map(|(host, instance)| host.checks_of(instance));
+    let has_udp = checks.any(|check| *check.value.kind == *"udp");
+    if has_udp { PortProtocol::Udp } else { PortProtocol::Unknown }
 }
 
 pub(super) fn instances_lookup(service: &Text, connect: bool) -> CatalogLookup {

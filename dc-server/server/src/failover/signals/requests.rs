@@ -19,11 +19,14 @@ use api::{
         mesh::{RequestCounts, TrafficReport},
         operation::FederationScope,
         path_check::{
-            PROBES_MAX, PathAssignment, PathCheckRequest, PathOutcome, SCOPE_NAMES_MAX, ServicePath,
+            MOVED_SERVICES_MAX, PROBES_MAX, PathAssignment, PathCheckMode, PathCheckRequest,
+            PathOutcome, PortProtocol, SCOPE_NAMES_MAX, ServicePath, ServiceScope,
         },
         signals::SignalRequest,
     },
 };
+use futures::future::join_all;
+use lan_agent::path_checks::prober::PathProber;
 use primitives::hash::{hash, short_hash};
 use state::{
     ApplyResult, LogCommand, WriteOp,
@@ -41,6 +44,7 @@ use super::{
     paths::PathCoverage,
     probes,
     route_results::Checker,
+    routes::{self, PathRoute},
 };
 use crate::{
     context::{Context, decode, forward::GATHER_TIMEOUT},
@@ -61,6 +65,7 @@ const END_ATTEMPTS: usize = 3;
 pub struct SignalRequests {
     pub(crate) context: Arc<Context>,
     pub(crate) failover: Arc<Failover>,
+    pub(crate) prober: Option<PathProber>,
 }
 
 impl SignalRequests {
@@ -71,7 +76,13 @@ impl SignalRequests {
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
         match signal {
-            SignalRequest::CheckPaths(check) => self.check_paths(request, check, authorizer),
+            SignalRequest::CheckPaths(check) => {
+                self.check_paths(request, PathCheckMode::Always, check, authorizer)
+            }
+            SignalRequest::CheckMovedPaths(check) => {
+                self.check_paths(request, PathCheckMode::WhileMoved, check, authorizer)
+            }
+            SignalRequest::FindProtocols { services } => self.find_protocols(services).await,
             SignalRequest::ErrorRates { service, scope } => {
                 self.error_rates(request, service.as_ref(), *scope, authorizer).await
             }
@@ -83,6 +94,7 @@ impl SignalRequests {
     fn check_paths(
         &self,
         request: &RpcRequest,
+        mode: PathCheckMode,
         PathCheckRequest { node, scope, translates_wan, probes_gateways, results }: &PathCheckRequest,
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
@@ -96,15 +108,29 @@ impl SignalRequests {
         let access = self.context.request_access(request, authorizer);
         let node = fold(node);
         let now = self.failover.start.elapsed();
+        let scope = match mode {
+            PathCheckMode::Always => scope.clone(),
+            PathCheckMode::WhileMoved => {
+                let named = scope.services.iter().take(MOVED_SERVICES_MAX);
+                let services = named.flat_map(|name| routes::moved_targets(&view, name));
+                let services = Vec::from_iter(BTreeSet::from_iter(services));
+                ServiceScope { services, exclude: scope.exclude.clone() }
+            }
+        };
         let mut table = self.failover.signals.paths.lock();
+        if mode == PathCheckMode::WhileMoved && scope.services.is_empty() {
+            table.dismiss(&node);
+            let idle = PathAssignment { is_idle: true, ..PathAssignment::default() };
+            return self.context.federation_answer(1, &idle);
+        }
 
         let host = view.rules().catalog().host(&node);
         let is_server = host.is_some_and(|host| host.instance(&CONSUL_SERVICE.into()).is_some());
         let is_permitted = |path: &ServicePath| access.may_read_service(&path.dc, &path.service);
-        let is_spare = !table.admit(Checker { node: &node, is_server }, scope, is_permitted, now);
-        let denied = table.authorize(&node, is_permitted);
-        let mut assignment =
-            PathAssignment { probes: Vec::new(), is_spare, denied_in: denied.map(|path| path.dc) };
+        let checker = Checker { node: &node, is_server, mode };
+        let is_spare = !table.admit(checker, &scope, is_permitted, now);
+        let denied_in = table.authorize(&node, is_permitted).map(|path| path.dc);
+        let mut assignment = PathAssignment { is_spare, denied_in, ..PathAssignment::default() };
 
         for (path, outcome) in results.iter().take(PROBES_MAX) {
             table.record(&node, path, outcome, now);
@@ -129,6 +155,22 @@ impl SignalRequests {
             }
         }
         self.context.federation_answer(1, &assignment)
+    }
+
+    /// Tells a remote leader whose probes fail what the local instances of these services listen for.
+    async fn find_protocols(&self, services: &[Text]) -> Result<Answer, RpcError> {
+        let view = self.failover.view();
+        let find = async |service: &Text| {
+            let path = ServicePath { service: service.clone(), dc: view.home().clone() };
+            let addresses = probes::probe(&view, path, PathRoute::Instances, false).addresses;
+            let found = match &self.prober {
+                Some(prober) => prober.find_protocol(&addresses).await,
+                None => PortProtocol::Unknown,
+            };
+            found.max(probes::checked_protocol(&view, service))
+        };
+        let protocols = join_all(services.iter().take(PROBES_MAX).map(find)).await;
+        self.context.federation_answer(1, &protocols)
     }
 
     pub(crate) fn path_coverage(&self) -> PathCoverage {

@@ -15,7 +15,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use api::{catalog::Text, rpc::path_check::PathOutcome};
+use api::{
+    catalog::Text,
+    rpc::path_check::{PathCheckMode, PathOutcome},
+};
 use state::caller_limits::PathFailure;
 
 /// How often one of the agents probes a route. They take turns.
@@ -24,7 +27,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// More than one, so that a single lost connection does not fail a path.
 const FAILURES_MIN: u32 = 2;
 
-/// This many probes take 16 to 40 s, which outlasts a short fault of one machine.
+/// This many probes take 16 to 24 s, which outlasts a short fault of one machine.
 const LASTING_FAILURES: u32 = 8;
 
 /// How long a route is withheld from an agent that may not connect to its addresses.
@@ -49,6 +52,7 @@ pub(super) enum PathVerdict {
 pub(super) struct Checker<'a> {
     pub(super) node: &'a Text,
     pub(super) is_server: bool,
+    pub(super) mode: PathCheckMode,
 }
 
 /// Why an agent should probe a route now, the most urgent reason first.
@@ -218,6 +222,10 @@ impl RouteResults {
 
     pub(super) fn has_failed(&self) -> bool {
         matches!(self.verdict, PathVerdict::Failed(_))
+    }
+
+    pub(super) fn has_failed_probe(&self) -> bool {
+        self.results.keys().any(|node| self.failures_of(node) > 0)
     }
 
     /// Returns whether an agent may not connect to the addresses of the route.

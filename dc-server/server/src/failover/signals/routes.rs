@@ -24,7 +24,7 @@ use topology::{Datacenter, letter_case::is_same_name};
 use super::probes::instances_lookup;
 use crate::{
     failover::{
-        decision::plan::plan_subject,
+        decision::{Decision, decide, plan::plan_subject},
         facts::{
             subject::{FailoverSubject, is_internal_service},
             view::FederationView,
@@ -153,6 +153,26 @@ fn mode_of_caller(view: &FederationView, caller: &str, upstream: &str) -> Option
     };
     let named = items(&config["Overrides"]).find(is_named);
     named.into_iter().chain([&config["Defaults"], &entry]).find_map(GatewayMode::of)
+}
+
+/// Returns the name of a service and of its targets, in lower case, if its lookups have moved or are on their way back.
+/// That includes the time in which a failed path keeps them from moving.
+pub(super) fn moved_targets(view: &FederationView, service: &Text) -> Vec<Text> {
+    let Ok(Some(Decision { plan, candidates, moved, .. })) =
+        decide(view, &FailoverSubject::service(service))
+    else {
+        return Vec::new();
+    };
+
+    let has_failed_path = plan.targets.iter().any(|target| {
+        let limit = view.caller_limit(target.datacenter(view), &target.service);
+        limit.is_some_and(|limit| limit.path.is_some())
+    });
+    let is_impaired = candidates.iter().any(|candidate| candidate.status.is_impaired(&plan.policy));
+    if moved == 0 && view.failover(service).is_none() && !(has_failed_path && is_impaired) {
+        return Vec::new();
+    }
+    plan.targets.iter().map(|target| &target.service).chain([service]).map(fold).collect()
 }
 
 /// Returns the paths to the remote targets in the failover plan of a service. Only targets that could answer

@@ -16,7 +16,11 @@ use api::{
     catalog::{Text, fold},
     config_entry::SERVICE_RESOLVER,
     failover_policy::ErrorResponse,
-    rpc::{Operation, RpcError, RpcRequest, path_check::ServicePath, signals::SignalRequest},
+    rpc::{
+        Operation, RpcError, RpcRequest,
+        path_check::{PROBES_MAX, PortProtocol, ServicePath},
+        signals::SignalRequest,
+    },
 };
 use parking_lot::Mutex;
 use state::{
@@ -111,7 +115,7 @@ impl SignalRecorder {
     /// Runs until the future is dropped. Every server runs it, but only the leader stores limits. A server
     /// that loses the leadership forgets what agents and proxies have reported.
     pub async fn run(self) {
-        tokio::join!(self.record(), self.exchange());
+        tokio::join!(self.record(), self.exchange(), self.find_protocols());
     }
 
     async fn record(&self) {
@@ -150,7 +154,8 @@ impl SignalRecorder {
     ) -> Result<(), RpcError> {
         let failover = &self.requests.failover;
         let view = failover.view();
-        if memory.refreshed.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL) {
+        let has_new_scope = failover.signals.paths.lock().has_new_scope();
+        if has_new_scope || memory.refreshed.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL) {
             memory.refreshed = Some(Instant::now());
             self.plan_paths(&view).await;
             failover
@@ -176,9 +181,11 @@ impl SignalRecorder {
     async fn plan_paths(&self, view: &FederationView) {
         let table = &self.requests.failover.signals.paths;
         let mut paths = BTreeMap::<_, BTreeMap<_, _>>::new();
-        if table.lock().has_agents(self.requests.failover.start.elapsed()) {
+        let wanted = table.lock().wanted_services(self.requests.failover.start.elapsed());
+        let services = wanted.map_or_else(|| Vec::from_iter(view.service_names()), Vec::from_iter);
+        if !services.is_empty() {
             let callers = MeshCallers::of(view, self.default_intention);
-            for (position, service) in view.service_names().iter().enumerate() {
+            for (position, service) in services.iter().enumerate() {
                 if position % BATCH_LEN == BATCH_LEN - 1 {
                     yield_now().await;
                 }
@@ -193,6 +200,38 @@ impl SignalRecorder {
             }
         }
         table.lock().set_paths(paths);
+    }
+
+    /// Asks the datacenters to which probes fail what their instances listen for. Never returns.
+    async fn find_protocols(&self) {
+        let SignalRequests { context, failover, .. } = &*self.requests;
+        let mut tick = api::poll::interval(CHECK_INTERVAL);
+        loop {
+            tick.tick().await;
+            let mut asked = BTreeMap::<_, Vec<_>>::new();
+            for path in failover.signals.paths.lock().needing_protocol(failover.start.elapsed()) {
+                let services = asked.entry(path.dc.clone()).or_default();
+                services.extend((services.len() < PROBES_MAX).then(|| path.service.clone()));
+            }
+
+            let request_to = |dc: &Datacenter| {
+                let find = SignalRequest::FindProtocols { services: asked[dc].clone() };
+                RpcRequest {
+                    dc: Some(dc.clone()),
+                    ..context.internal_request(Operation::Signals(find))
+                }
+            };
+            let datacenters = Vec::from_iter(asked.keys().cloned());
+            for (dc, answer) in context.ask_datacenters(&datacenters, request_to).await {
+                let found: Vec<PortProtocol> =
+                    answer.and_then(|answer| decode(&answer)).unwrap_or_default();
+                let mut table = failover.signals.paths.lock();
+                for (at, service) in asked[&dc].iter().enumerate() {
+                    let path = ServicePath { service: service.clone(), dc: dc.clone() };
+                    table.record_protocol(&path, found.get(at).copied(), failover.start.elapsed());
+                }
+            }
+        }
     }
 
     /// Returns the limits whose path has newly failed, been confirmed as failed, or recovered.

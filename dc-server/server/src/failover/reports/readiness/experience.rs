@@ -197,6 +197,7 @@ pub(super) fn untested_paths(facts: &ReadinessFacts<'_>) -> Vec<String> {
                         coverage.skipped,
                         "all addresses are link-local or outside of path_checks.networks",
                     ),
+                    (coverage.udp, "the instances only listen on UDP"),
                 ];
                 let causes = causes.into_iter().filter(|(count, _)| *count > 0);
                 let cause = String::from_iter(

@@ -19,6 +19,9 @@ struct Checks {
     assigned: Vec<Vec<(ServicePath, PathRoute)>>,
     /// Only the tokens of the first agents let them replace others.
     permitted: usize,
+    mode: PathCheckMode,
+    /// What the datacenter of the instances finds.
+    protocol: PortProtocol,
     addresses: u64,
     probes: usize,
 }
@@ -55,6 +58,8 @@ impl Checks {
             servers: 0,
             permitted: agents,
             assigned,
+            mode: PathCheckMode::Always,
+            protocol: PortProtocol::Tcp,
             addresses: 1,
             probes: 0,
         }
@@ -74,10 +79,10 @@ impl Checks {
         for agent in (0..rounds).flat_map(|_| 0..agents) {
             self.now += ROUND / agents as u32;
             let node = Text::from(format!("n{agent}"));
-            let checker = Checker { node: &node, is_server: agent < self.servers };
+            let checker = Checker { node: &node, is_server: agent < self.servers, mode: self.mode };
             if !self.table.admit(
                 checker,
-                &ServiceScope::default(),
+                &ServiceScope { services: vec!["s*".into()], exclude: Vec::new() },
                 |_| agent < self.permitted,
                 self.now,
             ) {
@@ -86,6 +91,9 @@ impl Checks {
             for (path, route) in std::mem::take(&mut self.assigned[agent]) {
                 self.table.record(&node, &path, &outcome(agent, route), self.now);
                 self.probes += 1;
+            }
+            for path in Vec::from_iter(self.table.needing_protocol(self.now).cloned()) {
+                self.table.record_protocol(&path, Some(self.protocol), self.now);
             }
             self.assigned[agent] = self.table.assign(&node, |_, _| Some(self.addresses), self.now);
         }
@@ -183,7 +191,8 @@ fn a_denied_path_is_counted_and_is_checked_as_soon_as_the_token_permits_it() {
     checks.run(1, |_| PathOutcome::Open);
     assert_eq!(checks.table.authorize(&node, |it| *it != path(0)), Some(path(0)));
     assert_eq!(checks.run(3, |_| PathOutcome::Open), PathVerdict::Unchecked);
-    let coverage = PathCoverage { agents: 1, paths: 2, untested: 1, denied: 1, skipped: 0 };
+    let coverage =
+        PathCoverage { agents: 1, paths: 2, untested: 1, denied: 1, ..Default::default() };
     assert_eq!(checks.table.coverage(), coverage);
     assert_eq!(checks.table.authorize(&node, |_| true), None);
     assert_eq!(checks.run(4, |_| PathOutcome::Open), PathVerdict::Open);
@@ -206,4 +215,27 @@ fn many_agents_and_paths_cause_a_bounded_number_of_probes() {
     checks.run(90, |_| PathOutcome::Open);
     let coverage = PathCoverage { agents: 3, paths: 1000, ..PathCoverage::default() };
     assert_eq!(checks.table.coverage(), coverage);
+}
+
+#[test]
+fn a_failure_counts_by_what_the_own_datacenter_of_the_instances_finds() {
+    use PathCheckMode::{Always, WhileMoved};
+    use PortProtocol::{Tcp, Udp, Unknown};
+    for (mode, protocol, agents) in [
+        (Always, Tcp, Some(3)),
+        (Always, Unknown, Some(3)),
+        (Always, Udp, None),
+        (WhileMoved, Tcp, Some(1)),
+        (WhileMoved, Unknown, None),
+        (WhileMoved, Udp, None),
+    ] {
+        let mut checks = Checks { mode, protocol, ..Checks::new(1, 5) };
+        let failing = match checks.run(10, |_| fails_if(true)) {
+            PathVerdict::Unchecked => None,
+            verdict => Some(failure(verdict).agents.len()),
+        };
+        assert_eq!(failing, agents, "{mode:?}, {protocol:?}");
+        assert_eq!(checks.table.agents.len(), 3);
+        assert_eq!(checks.table.coverage().udp, usize::from(protocol == Udp));
+    }
 }

@@ -197,9 +197,9 @@ ifeq ($(BINARY),)
 		touch dc-server/src/main.rs && RUSTC_WRAPPER=$(CURDIR)/tests/tools/link_static.sh $(MAKE) build; fi
 endif
 
-# Tests with third-party clients: py-consul, python-consul, Consul's command line, dig, HAProxy, Traefik, Envoy, Nomad, Patroni with
-# PostgreSQL, the DNS servers of docs/use/dns.md, and the callers of docs/failover/make-callers-follow.md and
-# docs/failover/local-gateway.md. CONSUL is the path of Consul's program. Default: fetch it.
+# Tests with third-party clients: py-consul, python-consul, Consul's command line, dig, HAProxy, Traefik, Envoy, Nomad, Vault, Patroni
+# with PostgreSQL, OpenTofu with docs/failover/policies.md, the DNS servers of docs/use/dns.md, and the callers of
+# docs/failover/make-callers-follow.md and docs/failover/local-gateway.md. CONSUL is the path of Consul's program. Default: fetch it.
 clients: tested envoy
 	@tests/tools/install.sh clients
 	$(if $(CONSUL),,tests/bench/get_peers.sh consul)
@@ -207,6 +207,8 @@ clients: tested envoy
 		echo "tests/clients/$$script.sh"; tests/clients/$$script.sh $(TESTED); done
 	tests/clients/callers_follow.py $(TESTED)
 	tests/clients/local_gateway.py $(TESTED)
+	tests/clients/vault.py $(TESTED)
+	tests/clients/opentofu.py $(TESTED)
 
 # Runs the commands of the guides, and the changes of docs/start/three-datacenters.md under load. Needs root.
 guides: tested

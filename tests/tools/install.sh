@@ -123,6 +123,21 @@ kubernetes() {
   static_busybox "$dir"
 }
 
+# Installs packages of conda-forge into target/tools/NAME, whatever PATH has.
+conda_environment() { # NAME PACKAGE...
+  local dir=$tools/$1
+  shift
+  [ "$(cat "$dir/packages" 2>/dev/null)" != "$*" ] || return 0
+  if ! command -v micromamba >/dev/null; then
+    echo "$0: $* missing: install micromamba, which gets these packages from conda-forge" >&2
+    exit 1
+  fi
+  echo "installing $*"
+  rm -rf "$dir"
+  micromamba create --quiet --yes --prefix "$dir" --channel conda-forge "$@" >/dev/null
+  echo "$*" >"$dir/packages"
+}
+
 # The callers of docs/failover/make-callers-follow.md, which names their versions, and the services that they call.
 recipes() {
   debian go:golang-go haproxy:haproxy ip:iproute2 iptables:iptables javac:default-jdk-headless nginx:nginx node:nodejs \
@@ -163,6 +178,8 @@ for group; do
       recipes
       required traefik 3.7
       required nomad 1.11
+      required vault 2.0
+      conda_environment opentofu opentofu=1.11 terraform-provider-consul=2.23
       ;;
     recipes) recipes ;;
     migration)
@@ -171,7 +188,11 @@ for group; do
       ;;
     compare) debian ip:iproute2 openssl:openssl ;;
     tunnel) debian openvpn:openvpn ;;
-    alerts) debian prometheus:prometheus openssl:openssl ;;
+    alerts)
+      debian promtool:prometheus ip:iproute2 nft:nftables openssl:openssl
+      # Debian builds Prometheus without consul_sd_configs.
+      conda_environment prometheus prometheus=2.34
+      ;;
     containers)
       docker compose version >/dev/null 2>&1 || debian docker:docker.io docker-compose:docker-compose
       static_busybox "$tools/busybox"

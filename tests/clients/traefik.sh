@@ -61,6 +61,13 @@ if curl -fsS "http://$net.11:8500/v1/catalog/services" | grep -q old; then
 fi
 check 1 fail
 await "Traefik fails over" reaches web 2
+# The failed instance still answers, so Traefik would not notice a request to it.
+lists_failed() { curl -fsS "http://$net.11:8500/v1/health/service/web" | grep -q '"Status":"critical"'; }
+await "a lookup without ?passing lists the failed instance" lists_failed
+for _ in {1..10}; do
+  reaches web 2 || fail "Traefik sends requests to the failed instance"
+  sleep 0.3
+done
 check 1 pass
 await "Traefik returns" reaches web 1
 echo "Traefik: finds remote services, fails over and returns"

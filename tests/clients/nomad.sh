@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
 # Runs a job of Nomad with Envoy: sidecars, an ingress gateway and a terminating gateway. Sends requests for three minutes
 # while the agent is restarted, and none may fail. Runs as root, in a network namespace that is connected to nothing else.
+# Before that, it starts the same job with TLS to the agent, which then has no `ports.grpc`, and with TLS settings for the ingress
+# gateway. Nomad only places that job if the agent reports a Consul version that has both.
 #
 #   tests/clients/nomad.sh [BINARY]       default: target/debug/causeway
 #
@@ -9,10 +11,13 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 if [ "${1:-}" != isolated ]; then
-  exec unshare --net --mount --pid --fork --kill-child --mount-proc tests/clients/nomad.sh isolated "$@"
+  isolated=(unshare --net --mount --pid --fork --kill-child --mount-proc tests/clients/nomad.sh isolated)
+  "${isolated[@]}" https "$@"
+  exec "${isolated[@]}" http "$@"
 fi
 
-binary=$(realpath "${2:-target/debug/causeway}")
+scheme=$2
+binary=$(realpath "${3:-target/debug/causeway}")
 envoy=$(realpath "${ENVOY:-target/envoy/newest/envoy}")
 programs="curl dig ip iptables jq nomad $envoy"
 # shellcheck source=tests/clients/common.sh
@@ -33,10 +38,25 @@ mkdir "$work/bin"
 ln -s "$binary" "$work/bin/consul"
 export PATH=$work/bin:$PATH CONSUL_HTTP_ADDR=127.0.0.1:8500 NOMAD_ADDR=http://127.0.0.1:4646 XDG_STATE_HOME=$work/state
 
+if [ "$scheme" = https ]; then
+  (cd "$work" && consul tls ca create && consul tls cert create -client -dc dc1 -node client) >/dev/null
+  ca=$work/consul-agent-ca.pem
+  certificate="cert_file = \"$work/dc1-client-consul-0.pem\", key_file = \"$work/dc1-client-consul-0-key.pem\""
+  agent_ports="ports { https = 8501, grpc_tls = 8503 }, tls { https { $certificate }, grpc { $certificate } }"
+  nomad_to_agent="address = \"127.0.0.1:8501\" ssl = true ca_file = \"$ca\" grpc_ca_file = \"$ca\""
+  ingress_tls='tls {
+    enabled = true
+    tls_min_version = "TLSv1_3"
+  }'
+else
+  agent_ports='ports { grpc = 8502 }'
+  nomad_to_agent='grpc_address = "127.0.0.1:8502"'
+  ingress_tls=
+fi
 cat >"$work/client.hcl" <<END
 default_intention_policy = "deny"
 leave_on_terminate = false
-ports { grpc = 8502 }
+$agent_ports
 END
 start_client() { start client 127.0.0.1 dc1 -retry-join 127.0.0.2 -config-file "$work/client.hcl"; }
 start server 127.0.0.2 dc1 -server -bootstrap-expect 1
@@ -69,13 +89,17 @@ client {
     "fingerprint.denylist" = "env_aws,env_azure,env_digitalocean,env_gce"
   }
 }
-consul { grpc_address = "127.0.0.1:8502" }
+consul { $nomad_to_agent }
 plugin "raw_exec" { config { enabled = true } }
 END
 nomad agent -config "$work/nomad.hcl" >"$work/nomad.log" 2>&1 &
 pids+=($!)
 is_ready() { nomad node status | grep -q ready; }
 await "Nomad has a node" is_ready
+if [ "$scheme" = https ]; then
+  port=$(nomad node status -self -json | jq -r '.Attributes["consul.grpc"]')
+  [ "$port" = 8503 ] || fail "Nomad uses the port $port for gRPC, and not ports.grpc_tls"
+fi
 
 # Envoy runs without Docker, in the directory to which Nomad's path of the agent's socket is relative.
 # The local service of web is its own upstream, so its requests go on to the terminating gateway.
@@ -150,6 +174,7 @@ job "shop" {
       connect {
         gateway {
           ingress {
+            $ingress_tls
             listener {
               port = 8080
               protocol = "http"
@@ -179,13 +204,27 @@ job "shop" {
 END
 nomad job run -detach "$work/job.hcl" >"$work/job.log" 2>&1
 
-answers() { curl -fsS -m 10 -H "Host: $1.ingress.consul" "http://$host:8080/" | grep -q "$2"; } # SERVICE ANSWERING
+answers() { # SERVICE ANSWERING [OPTION]...
+  curl -fsS -m 10 --insecure -H "Host: $1.ingress.consul" "${@:3}" "$scheme://$host:8080/" | grep -q "$2"
+}
 has_started() { nomad job allocs -json shop | jq -e 'length == 4 and all(.ClientStatus == "running")'; }
 await "the job has started" has_started
 for log in /var/lib/nomad/alloc/*/alloc/logs/connect-*.stderr.0; do ln -s "$log" "$work/${log##*/}.log"; done
 await "api answers through the ingress gateway" answers api api
 await "billing answers through web and the terminating gateway" answers web billing
 expect "$host " @127.0.0.1 api.ingress.consul
+
+stop_job() {
+  nomad job stop -detach shop >/dev/null
+  await "the job has stopped" has_stopped
+}
+has_stopped() { nomad job allocs -json shop | jq -e 'all(.ClientStatus == "complete")'; }
+if [ "$scheme" = https ]; then
+  if answers api api --tls-max 1.2 2>/dev/null; then fail "the ingress gateway ignores tls_min_version"; fi
+  stop_job
+  echo "nomad: uses ports.grpc_tls, and runs an ingress gateway with TLS settings"
+  exit
+fi
 
 # Nomad compares its registrations with those of the agent every 30 seconds.
 requests=0
@@ -215,7 +254,5 @@ done
 consul intention delete web billing >/dev/null
 is_denied() { [ "$(curl -s -m 10 -o /dev/null -w '%{http_code}' -H 'Host: web.ingress.consul' "http://$host:8080/")" = 403 ]; }
 await "the terminating gateway follows the restarted agent" is_denied
-nomad job stop -detach shop >/dev/null
-has_stopped() { nomad job allocs -json shop | jq -e 'all(.ClientStatus == "complete")'; }
-await "the job has stopped" has_stopped
+stop_job
 echo "nomad: $requests requests through sidecars and gateways, and none failed during three restarts of the agent"

@@ -5,10 +5,11 @@
 
 Runs the plan primary-secondary as local processes. Each case injects a fault, waits until the expected alerts fire and
 `causeway status` names their cause, clears the fault, and waits until no alert is left. Fails if one of these does not happen in time,
-and if no case triggers a rule. Uses the configuration of docs/examples with shorter times. Needs Debian's prometheus, openssl and
-util-linux.
+and if no case triggers a rule. Uses the configuration of docs/examples with shorter times. Runs in a network namespace of its own.
+Needs `tests/tools/install.sh alerts`.
 
-Every query of the dashboard must return data, and its first row must show the loss of a datacenter.
+Every query of the dashboard must return data, and its first row must show the loss of a datacenter. Faults that need other
+topologies are given to promtool as the reports of the servers.
 """
 
 import json
@@ -28,9 +29,13 @@ from pathlib import Path
 
 from harness.cluster import until
 from harness.machine import spawn
+from harness.network import Namespace
 from harness.settings import ROOT
 
 EXAMPLES = ROOT / "docs/examples"
+# conda-forge's build, because that of Debian has no consul_sd_configs.
+PROMETHEUS = ROOT / "target/tools/prometheus/bin/prometheus"
+PANELS = json.loads((EXAMPLES / "grafana-dashboard.json").read_text())["panels"]
 
 # Seconds until an alert must fire or resolve. Elections, failure detection and hold-downs take up to half a minute.
 ALERT_TIMEOUT = 90
@@ -42,7 +47,7 @@ TOTAL_TIMEOUT = 15 * 60
 REPLACEMENTS = [
     (r"(for|scrape_interval|evaluation_interval): \d+[smh]", r"\1: 1s"),
     (r"\[5m\]", "[15s]"),
-    (r"causeway_mirror_age_seconds\) > 60", "causeway_mirror_age_seconds) > 8"),
+    ("causeway_mirror_age_seconds > 60", "causeway_mirror_age_seconds > 8"),
     (r"> 25 \* 3600", "> 30"),
     (r" (scheme|tls_config|authorization): .*", ""),
 ]
@@ -110,6 +115,23 @@ class Federation:
     def agents(self):
         return [job for job in self.jobs.values() if job.is_agent]
 
+    def shorten_hold_down(self, service):
+        """Each further failure doubles the hold-down time, so the default would soon exceed the timeout of an alert."""
+        resolver = json.loads(self["dc1/server-1"].request(f"config/service-resolver/{service}"))
+        resolver["Failover"]["*"]["HoldDown"] = "3s"
+        self["dc1/server-1"].request("config", json.dumps(resolver).encode())
+
+    def cut_links(self, dc, *others):
+        """Drops all packets between the agents of a datacenter and those of the others. Prometheus still reaches them."""
+        near, far = (
+            ", ".join(job.address.split(":")[0] for job in self.agents() if job.dc in side) for side in [[dc], others]
+        )
+        drops = "".join(f"ip saddr {{ {a} }} ip daddr {{ {b} }} drop; " for a, b in [(near, far), (far, near)])
+        subprocess.run(["nft", f"table ip cut {{ chain input {{ type filter hook input priority 0; {drops}}}; }}"], check=True)
+
+    def restore_links(self):
+        subprocess.run(["nft", "delete table ip cut"], check=True)
+
     def status(self):
         """Returns the exit code and the JSON of `causeway status` at the server of dc3, which runs in all cases."""
         command = [self.binary, "status", "-format=json", f"-http-addr={self['dc3/server-1'].address}"]
@@ -153,14 +175,17 @@ class Prometheus:
             for pattern, replacement in REPLACEMENTS:
                 text = re.sub(pattern, replacement, text)
             (home / file).write_text(text)
+        discovery = {"server": federation["dc2/client-1"].address, "services": ["web"], "refresh_interval": "1s"}
+        with (home / "prometheus.yml").open("a") as config:
+            config.write(f"  - {json.dumps({'job_name': 'web', 'consul_sd_configs': [discovery]})}\n")
         with socket.create_server(("127.0.0.1", 0)) as free:
             address = f"127.0.0.1:{free.getsockname()[1]}"
         options = [f"--config.file={home}/prometheus.yml", f"--storage.tsdb.path={home}/data"]
-        process = spawn(["prometheus", *options, f"--web.listen-address={address}"], work / "prometheus.log")
+        process = spawn([PROMETHEUS, *options, f"--web.listen-address={address}"], work / "prometheus.log")
         cleanup.callback(process.wait)
         cleanup.callback(process.terminate)
         self.api = f"http://{address}/api/v1"
-        up = urllib.parse.quote(f"sum(up) == {len(targets)}")
+        up = urllib.parse.quote(f'sum(up{{job="causeway"}}) == {len(targets)}')
         wait_for("all agents are scraped", lambda: self.data(f"query?query={up}")["result"])
 
     def data(self, path):
@@ -171,6 +196,11 @@ class Prometheus:
         rows = self.data(f"query?query={urllib.parse.quote(query)}")["result"]
         numbers = [row for row in rows if row["value"][1] != "NaN"]
         return {row["metric"].get("dc") or row["metric"]["datacenter"]: float(row["value"][1]) for row in numbers}
+
+    def web_targets(self):
+        """Returns the instances of web that Prometheus has discovered in dc2: their health checks and scrapes, by address."""
+        targets = [it for it in self.data("targets")["activeTargets"] if it["scrapePool"] == "web"]
+        return {it["labels"]["instance"]: (it["discoveredLabels"]["__meta_consul_health"], it["health"]) for it in targets}
 
     def rules(self):
         return {rule["name"] for group in self.data("rules")["groups"] for rule in group["rules"]}
@@ -246,6 +276,20 @@ def primary_datacenter_fails(federation):
     yield dict.fromkeys(alerts, "dc1 is lost")
     for server in lost:
         server.start()
+
+
+def datacenter_is_disconnected(federation):
+    """cut all links of dc2"""
+    federation.cut_links("dc2", "dc1", "dc3")
+    yield {"CausewayDatacenterLost dc2": "dc2 is lost"}
+    federation.restore_links()
+
+
+def link_fails(federation):
+    """cut the link between dc1 and dc2"""
+    federation.cut_links("dc1", "dc2")
+    yield dict.fromkeys(["CausewayLinkDown dc1", "CausewayLinkDown dc2"], "The link between dc1 and dc2 has failed")
+    federation.restore_links()
 
 
 def snapshots_fail(federation):
@@ -333,6 +377,8 @@ CASES = [
     voters_lack_sites,
     datacenter_loses_quorum,
     primary_datacenter_fails,
+    datacenter_is_disconnected,
+    link_fails,
     certificate_is_wrong,
     disk_is_full,
     snapshots_fail,
@@ -365,9 +411,8 @@ def run(case, federation, prometheus):
 
 
 def check_dashboard(federation, prometheus):
-    """Evaluates the queries of the dashboard while all is well, during a drain, and during two faults."""
-    panels = json.loads((EXAMPLES / "grafana-dashboard.json").read_text())["panels"]
-    (health,), (moved, drained), (ready,), *others = [[it["expr"] for it in panel["targets"]] for panel in panels]
+    """Evaluates the queries of the dashboard while all is well, during a drain, and during faults."""
+    (health,), (moved, drained), (ready,), *others = [[it["expr"] for it in panel["targets"]] for panel in PANELS]
 
     def shows(query, **expected):
         wait_for(f"{query} returns {expected}", lambda: expected.items() <= prometheus.values(query).items())
@@ -384,24 +429,121 @@ def check_dashboard(federation, prometheus):
     shows(drained, dc3=100)
     command("return", "-now", "dc3")
 
+    wait_for("Prometheus discovers one instance of web", lambda: len(prometheus.web_targets()) == 1)
+    (local_web,) = prometheus.web_targets()
+
     # Each loop runs once, while the fault is injected.
     for _ in service_fails(federation):
         shows(moved, dc2=1)
+        check_discovery(prometheus, local_web)
         for query in sum(others, []):
             wait_for(f"{query} returns data", lambda: prometheus.values(query))
+    for _ in datacenter_is_disconnected(federation):
+        shows('sum by (datacenter) (causeway_wan_health{health="lost"})', dc2=6)
+        shows(health, dc1=0, dc2=2, dc3=0)
+        losses = 'count by (dc) (ALERTS{alertname=~"Causeway(DatacenterLost|LinkDown)"})'
+        wait_for("only dc2 has an alert about a loss", lambda: prometheus.values(losses) == {"dc2": 1})
+    shows(health, dc1=0, dc2=0, dc3=0)
     for _ in primary_datacenter_fails(federation):
         shows(health, dc1=2, dc2=0, dc3=0)
         shows(moved, dc1=-1)
         shows(ready, dc1=-1)
-    print(f"All queries of the {len(panels)} panels returned data.")
+    print(f"All queries of the {len(PANELS)} panels returned data.")
+
+
+def check_discovery(prometheus, failed):
+    """The last local instance must remain a target during a failover, or an alert on `up == 0` would end."""
+
+    def has_both():
+        targets = prometheus.web_targets()
+        return len(targets) > 1 and targets.get(failed) == ("critical", "down")
+
+    wait_for("the remote instance of web is a target, and the failed one is a target that is down", has_both)
+    print("Prometheus kept the failed instance as a target during the failover.")
+
+
+# Each row has a situation, what the scraped servers report, the first panel for dc1, dc2 and so on, and all alerts that fire.
+# "1:2=lost" means that a server of dc1 reports dc2 as lost. "1b" is a second server of dc1.
+REPORTS = [
+    ("dc2 is disconnected", "1:2=lost 1:3=healthy 2:1=lost 2:3=lost 3:1=healthy 3:2=lost", "healthy, lost, healthy", "DatacenterLost 2"),
+    ("dc2 is down", "1:2=lost 1:3=healthy 3:1=healthy 3:2=lost", "healthy, lost, healthy", "DatacenterLost 2"),
+    ("dc2 is down, and only dc1 is scraped", "1:2=lost 1:3=healthy", "unknown, lost, healthy", "DatacenterLost 2"),
+    ("dc2 is disconnected, and dc3 is not scraped", "1:2=lost 1:3=healthy 2:1=lost 2:3=lost", "link down, lost, healthy", "DatacenterLost 2"),
+    ("dc2 and dc3 are down", "1:2=lost 1:3=lost", "unknown, lost, lost", "DatacenterLost 2, DatacenterLost 3"),
+    ("one of two is down", "1:2=lost", "unknown, lost", "DatacenterLost 2"),
+    ("the link between two is down", "1:2=lost 2:1=lost", "link down, link down", "LinkDown 1, LinkDown 2"),
+    (
+        "one link between three is down",
+        "1:2=lost 1:3=healthy 2:1=lost 2:3=healthy 3:1=healthy 3:2=healthy",
+        "link down, link down, healthy",
+        "LinkDown 1, LinkDown 2",
+    ),
+    (
+        "dc3 is down, and so is the link between the others",
+        "1:2=lost 1:3=lost 2:1=lost 2:3=lost",
+        "link down, link down, lost",
+        "LinkDown 1, LinkDown 2, DatacenterLost 3",
+    ),
+    ("one server of dc1 is disconnected", "1:2=healthy 1b:2=lost 2:1=partial", "degraded, healthy", "DatacenterDegraded 1"),
+    (
+        "the line of dc2 is lossy",
+        "1:2=lossy 1:3=healthy 2:1=lossy 2:3=lossy 3:1=healthy 3:2=lossy",
+        "healthy, degraded, healthy",
+        "DatacenterDegraded 2",
+    ),
+    (
+        "one link between three is lossy",
+        "1:2=lossy 1:3=healthy 2:1=lossy 2:3=healthy 3:1=healthy 3:2=healthy",
+        "degraded, degraded, healthy",
+        "DatacenterDegraded 1, DatacenterDegraded 2",
+    ),
+    ("the link between two is lossy", "1:2=lossy 2:1=lossy", "degraded, degraded", "DatacenterDegraded 1, DatacenterDegraded 2"),
+    (
+        "dc2 receives packets, but cannot send",
+        "1:2=lost 1:3=healthy 2:1=one-way 2:3=one-way 3:1=healthy 3:2=lost",
+        "healthy, lost, healthy",
+        "DatacenterLost 2",
+    ),
+    (
+        "dc2 is disconnected, and dc1 has a server down",
+        "1:2=lost 1:3=healthy 2:1=lost 2:3=lost 3:1=partial 3:2=lost",
+        "degraded, lost, healthy",
+        "DatacenterDegraded 1, DatacenterLost 2",
+    ),
+]
+
+
+def check_reports(work):
+    """Evaluates the first panel and the alerts for each row of `REPORTS`."""
+    options = PANELS[0]["fieldConfig"]["defaults"]["mappings"][0]["options"]
+    values = {option["text"]: int(value) for value, option in options.items()}
+    tests = []
+    for name, reports, panel, alerts in REPORTS:
+        series = set()
+        for reporter, server, dc, health in re.findall(r"(\d)(\w?):(\d)=(\S+)", reports):
+            labels = f'job="causeway", datacenter="dc{reporter}", instance="{reporter}{server}"'
+            series |= {f"up{{{labels}}}", f'causeway_wan_health{{{labels}, dc="dc{dc}", health="{health}"}}'}
+        shown = [(f'{{dc="dc{dc}"}}', values[text]) for dc, text in enumerate(panel.split(", "), 1)]
+        firing = [(f'{{alertname="Causeway{alert}", dc="dc{dc}"}}', 1) for alert, dc in map(str.split, alerts.split(", "))]
+        queries = {PANELS[0]["targets"][0]["expr"]: shown, 'group by (alertname, dc) (ALERTS{alertstate="firing"})': firing}
+        checks = [
+            {"expr": query, "eval_time": "3m", "exp_samples": [{"labels": labels, "value": value} for labels, value in rows]}
+            for query, rows in queries.items()
+        ]
+        inputs = [{"series": it, "values": "1x4"} for it in series]
+        tests.append({"name": name, "interval": "1m", "input_series": inputs, "promql_expr_test": checks})
+    file = work / "reports.yml"
+    file.write_text(json.dumps({"rule_files": [str(EXAMPLES / "alerts.yml")], "tests": tests}))
+    subprocess.run(["promtool", "test", "rules", file], check=True)
 
 
 def main():
     if len(sys.argv) != 2:
         raise SystemExit(__doc__)
-    for program in ["prometheus", "promtool", "openssl", "setpriv", "unshare"]:
+    os.environ["PATH"] += ":/usr/sbin"
+    for program in [PROMETHEUS, "promtool", "nft", "ip", "openssl", "setpriv", "unshare"]:
         if not shutil.which(program):
-            raise SystemExit(f"alerts.py: {program} is missing: install Debian's prometheus, openssl and util-linux")
+            raise SystemExit(f"alerts.py: {program} is missing: run tests/tools/install.sh alerts")
     for command in [["check", "config", "--syntax-only", EXAMPLES / "prometheus.yml"], ["test", "rules", ROOT / "tests/alerts.yml"]]:
         subprocess.run(["promtool", *command], check=True, stdout=subprocess.DEVNULL)
     for number in [signal.SIGALRM, signal.SIGTERM]:
@@ -409,7 +551,10 @@ def main():
     signal.alarm(TOTAL_TIMEOUT)
     with ExitStack() as cleanup:
         work = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="causeway-alerts-")))
+        check_reports(work)
+        Namespace()
         federation = Federation(Path(sys.argv[1]).resolve(), work, cleanup)
+        federation.shorten_hold_down("api")
         prometheus = Prometheus(federation, work, cleanup)
         wait_for("no alert fires in a healthy federation", prometheus.is_calm)
         wait_for("the status of a healthy federation is OK", federation.is_healthy)

@@ -94,8 +94,16 @@ struct ServiceLimits {
 
 #[derive(Default, Deserialize)]
 struct TlsFields {
-    /// Not supported, whatever it contains.
+    /// Not supported.
     sds: Value,
+}
+
+impl TlsFields {
+    /// Nomad sends an empty `SDS` with all TLS settings.
+    fn uses_sds(&self) -> bool {
+        let mut fields = self.sds.as_object().into_iter().flat_map(|fields| fields.values());
+        fields.any(|value| !value.is_null() && value != "")
+    }
 }
 
 impl IngressPort {
@@ -161,7 +169,7 @@ pub fn from_entry(written: &Value) -> BTreeMap<u16, IngressListener> {
     for listener in entry.listeners.iter().filter(|listener| listener.port != 0) {
         let ListenerFields { port, services, .. } = listener;
         let of_services = services.iter().map(|service| &service.tls);
-        if of_services.chain([&entry.tls, &listener.tls]).any(|tls| !tls.sds.is_null()) {
+        if of_services.chain([&entry.tls, &listener.tls]).any(TlsFields::uses_sds) {
             warn!(port, "listener not opened: TLS.SDS is not supported: use CertFile and KeyFile");
             continue;
         }
@@ -294,6 +302,8 @@ mod tests {
             |entry: &Value| Vec::from_iter(from_entry(entry).values().map(|it| it.tls.is_some()));
         assert_eq!(has_tls(&entry), [false, true]);
         entry["TLS"] = json!({ "Enabled": true });
+        assert_eq!(has_tls(&entry), [true, true]);
+        entry["TLS"] = json!({ "Enabled": true, "SDS": {} });
         assert_eq!(has_tls(&entry), [true, true]);
         entry["TLS"] = json!({ "SDS": { "ClusterName": "sds" } });
         assert_eq!(from_entry(&entry), BTreeMap::new());

@@ -406,17 +406,18 @@ fn accept(
     now_ms: u64,
 ) -> Result<DatacenterDrain, String> {
     use ReadinessRule::{
-        Caller, Capacity, Dependency, Errors, Majority, Nowhere, Path, Unconfirmed,
+        Caller, Capacity, Dependency, Egress, Errors, Majority, Nowhere, Path, Unconfirmed,
     };
     let finding = finding.to_lowercase();
     let (
-        Nowhere | Capacity | Path | Errors | Unconfirmed | Caller | Dependency | Majority,
+        Nowhere | Capacity | Path | Egress | Errors | Unconfirmed | Caller | Dependency | Majority,
         Some(_),
     ) = parse_finding(&finding)?
     else {
         return Err(
             "name a finding as nowhere:SERVICE, capacity:SERVICE, path:SERVICE, errors:SERVICE, \
-                    unconfirmed:SERVICE, caller:SERVICE@NODE, dependency:KIND or majority:DATACENTER"
+                    unconfirmed:SERVICE, caller:SERVICE@NODE, egress:DATACENTER/NAMESPACE, \
+                    dependency:KIND or majority:DATACENTER"
                 .to_owned(),
         );
     };

@@ -208,6 +208,11 @@ fn unconfirmed_instances_of_a_service_can_be_accepted() {
 }
 
 #[test]
+fn the_egress_policies_of_a_namespace_can_be_accepted() {
+    assert!(accept(drain(), "egress:dc2/shop", Some("tested"), 0).is_ok());
+}
+
+#[test]
 fn the_numbers_of_a_drain_from_a_peer_do_not_overflow() {
     let received =
         DatacenterDrain { version: u64::MAX, share: u8::MAX, over_ms: u64::MAX, ..drain() };

@@ -56,6 +56,7 @@ class Scenario:
         return self.defaults + self.recipes
 
     def run(self) -> None:
+        slow = self.start_workload("slow")
         self.datacenters.start()
         self.recipes = start_callers(self.datacenters, RECIPES, OLDEST, "oldest", "10.2.1")
         self.recipes += start_callers(self.datacenters, RECIPES, NEWEST, "newest", "10.2.2")
@@ -63,11 +64,17 @@ class Scenario:
 
         self.defaults = start_callers(self.datacenters, DEFAULTS, OLDEST, "default", "10.2.3")
         self.drain_and_return()
+        # This workload has the short timeouts of the recipes, so it runs while no other program starts.
+        large = self.start_workload("large")
         self.practise()
+        self.failures += [f"a workload failed: {workload.args!r}" for workload in (slow, large) if workload.wait()]
 
         self.await_callers_in_dc1()
         self.measure("loss", self.datacenters.machines["dc1"].drop_all_packets, "dc3")
         self.failures += check_failed_instances(self.datacenters, "dc3")
+
+    def start_workload(self, name: str) -> subprocess.Popen[bytes]:
+        return subprocess.Popen([sys.executable, "-B", __file__, str(self.datacenters.binary), "--only", name])
 
     def drain_only_recipes(self) -> None:
         """Drains in steps, so that the answers alternate between the datacenters for a while."""
@@ -158,15 +165,13 @@ class Scenario:
 
 
 def run_all(binary: Path, work: Path, update: bool) -> list[str]:
-    workloads = {name: subprocess.Popen([sys.executable, "-B", __file__, binary, "--only", name]) for name in WORKLOADS}
     scenario = Scenario(Datacenters(binary, work))
     scenario.run()
     print(f"\n{scenario.table()}")
 
-    failures = scenario.failures + [f"the workload {name} failed" for name, run in workloads.items() if run.wait()]
-    if update and not failures:
+    if update and not scenario.failures:
         write_table(scenario.table())
-    return failures
+    return scenario.failures
 
 
 def main() -> None:

@@ -78,12 +78,15 @@ def start_callers(datacenters: Datacenters, page: Path, versions: Versions, pref
     for caller in callers:
         if caller.is_proxy:
             datacenters.start_client_agent(caller.machine)
-        caller.machine.start("caller", prepare(caller.machine, blocks[caller.heading], versions))
+        caller.machine.start("caller", [*prepare(caller.machine, blocks[caller.heading], versions), "250"])
     return callers
 
 
 def prepare(machine: Machine, block: Block, versions: Versions, proxy_client: str = PROXY_CLIENT) -> Command:
-    """Compiles the block or starts its proxy, and returns the command that sends the requests."""
+    """Compiles the block or starts its proxy, and returns the command that sends the requests.
+
+    The command needs one more argument: the milliseconds between two requests.
+    """
     match block.language:
         case "python":
             return [versions.python, LOOPS / "call_loop.py", machine.write("caller.py", block.code)]

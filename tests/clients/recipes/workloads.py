@@ -2,7 +2,7 @@
 
 import json
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from harness.clients import dns
@@ -21,16 +21,13 @@ BODY_BYTES = 1_000_000
 WHOLE_BODY = f"{BODY_BYTES} bytes"
 # Longer than the age at which the recipes replace a connection, and than their idle timeouts and keepalives.
 SLOW_SECONDS = 12
-# Below the timeout of the recipes. It also limits the processor time of the test.
-LARGE_SECONDS = 0.5
+# The pause between two requests limits the processor time of the test.
+PAUSE_SECONDS = 2
 POSTGRESQL = "A pool of PostgreSQL connections"
 
 # For each heading, the texts of its recipe to replace.
 Changes = Mapping[str, Mapping[str, str]]
-LARGE_CHANGES: Changes = {
-    "redis-py": {"return client": f"time.sleep({LARGE_SECONDS}); return client"},
-    POSTGRESQL: {"SHOW cluster_name": f"SELECT repeat('x', {BODY_BYTES}), pg_sleep({LARGE_SECONDS})"},
-}
+LARGE_CHANGES: Changes = {POSTGRESQL: {"SHOW cluster_name": f"SELECT repeat('x', {BODY_BYTES})"}}
 # The page tells callers with slow requests to raise the timeout. The recipe for PostgreSQL has none to raise.
 SLOW_CHANGES: Changes = {
     "A new connection each time": {"timeout=2": "timeout=30"},
@@ -47,7 +44,7 @@ SLOW_CHANGES: Changes = {
     POSTGRESQL: {
         "return connection": f'batch = [({SLOW_SECONDS}, "")] + [(0, "x" * 30_000)] * 100; '
         'connection.cursor().executemany("SELECT pg_sleep(%s), length(%s)", batch); return connection',
-        "SHOW cluster_name": f"SELECT repeat('x', {BODY_BYTES})",
+        **LARGE_CHANGES[POSTGRESQL],
     },
     "nginx proxy_pass": {"send_timeout 2s": "send_timeout 30s", "read_timeout 2s": "read_timeout 30s"},
     "HAProxy": {"timeout server 2s": "timeout server 30s"},
@@ -76,24 +73,27 @@ class Workload:
         self.failures: list[str] = []
 
     def run_large(self) -> list[str]:
-        self._start(LARGE_CHANGES, LARGE_SECONDS)
-        self._check_healthy()
+        self._start(LARGE_CHANGES, delay=0)
+        self._check_healthy(warm_up=3)
 
         began = time.time()
         self.instances.drop_large_packets()
         # By then, each caller is within a body.
-        time.sleep(LARGE_SECONDS + 1)
+        time.sleep(PAUSE_SECONDS + 0.5)
         self.instances.drop_all_packets()
         self._check_loss(self.callers, began)
         return self.failures
 
     def run_slow(self) -> list[str]:
-        self._start(SLOW_CHANGES, SLOW_SECONDS)
-        self._check_healthy()
+        self._start(SLOW_CHANGES, delay=SLOW_SECONDS)
+        self._check_healthy(warm_up=1)
 
+        # The loss comes while the batches wait.
+        pools = [caller for caller in self.callers if caller.heading == POSTGRESQL]
+        self._await_all(lambda caller: caller not in pools or not caller.answers(time.time() - PAUSE_SECONDS - 2), 30)
         began = time.time()
         self.instances.drop_all_packets()
-        self._check_loss([caller for caller in self.callers if caller.heading == POSTGRESQL], began)
+        self._check_loss(pools, began)
         return self.failures
 
     def _start(self, changes: Changes, delay: float) -> None:
@@ -113,7 +113,7 @@ class Workload:
                 block = _change(blocks[caller.heading], changes.get(caller.heading, {}))
                 commands[caller] = prepare(caller.machine, block, versions, PROXY_CLIENT)
         for caller, command in commands.items():
-            caller.machine.start("caller", command)
+            caller.machine.start("caller", [*command, str(PAUSE_SECONDS * 1000)])
         self.callers = list(commands)
 
     def _start_agent(self, machine: Machine, dns_port: int) -> None:
@@ -128,29 +128,35 @@ class Workload:
             agent, names = ("127.0.0.1", dns_port), [f"{name}.service.consul" for name in PORTS]
             until(lambda: all(dns(agent, name)[1] for name in names), 60, 0.2, f"DNS on {machine.name}")
 
-    def _check_healthy(self) -> None:
-        """Checks that no request fails for so long that each recipe replaces its connections."""
-        # The first requests of a program can time out while all the others start.
-        deadline = time.time() + 4 * SLOW_SECONDS
-        while time.time() < deadline and not all(_is_warm(caller) for caller in self.callers):
-            time.sleep(1)
+    def _check_healthy(self, warm_up: int) -> None:
+        """Checks that no request fails for so long that each recipe replaces its connections.
+
+        The check begins when each caller has had `warm_up` answers in a row.
+        """
+        # Requests can time out while other programs start, and a JVM is slow at first.
+        self._await_all(
+            lambda caller: [text for _, text in caller.answers(0)][-warm_up:] == [WHOLE_BODY] * warm_up, 180
+        )
         began = time.time()
-        time.sleep(SLOW_SECONDS + 4)
+        time.sleep(SLOW_SECONDS)
+        self._await_all(lambda caller: bool(caller.answers(began)), 30)
 
         for caller in self.callers:
             answers = {text for _, text in caller.answers(began)}
             if answers != {WHOLE_BODY}:
                 self.failures.append(f"healthy instances: {caller.machine.name} got {sorted(answers) or 'no answer'}")
 
+    def _await_all(self, condition: Callable[[Caller], bool], seconds: float) -> None:
+        """Goes on after `seconds`, so that the checks name the callers that fail."""
+        deadline = time.time() + seconds
+        while time.time() < deadline and not all(map(condition, self.callers)):
+            time.sleep(1)
+
     def _check_loss(self, callers: list[Caller], began: float) -> None:
         time.sleep(max(0, began + LOSS_SECONDS_MAX - time.time()))
         for caller in callers:
             if all(text == WHOLE_BODY for _, text in caller.answers(began)):
                 self.failures.append(f"loss: {caller.machine.name} still waits after {LOSS_SECONDS_MAX} s")
-
-
-def _is_warm(caller: Caller) -> bool:
-    return sum(text == WHOLE_BODY for _, text in caller.answers(0)) >= 2
 
 
 def _change(block: Block, changes: Mapping[str, str]) -> Block:

@@ -12,7 +12,7 @@ class CallLoop {
                 answer = answer.length() + " bytes";
             }
             System.out.println("answer " + System.currentTimeMillis() / 1000.0 + " " + answer);
-            Thread.sleep(250);
+            Thread.sleep(Long.parseLong(arguments[0]));
         }
     }
 }

@@ -4,10 +4,12 @@ package main
 import (
 	"fmt"
 	"io"
+	"os"
 	"time"
 )
 
 func main() {
+	pause, _ := time.ParseDuration(os.Args[1] + "ms")
 	for {
 		answer, err := readAnswer()
 		if err != nil {
@@ -17,7 +19,7 @@ func main() {
 			answer = fmt.Appendf(nil, "%d bytes", len(answer))
 		}
 		fmt.Printf("answer %f %s\n", float64(time.Now().UnixMilli())/1000, answer)
-		time.Sleep(250 * time.Millisecond)
+		time.Sleep(pause)
 	}
 }
 

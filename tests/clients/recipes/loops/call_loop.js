@@ -3,6 +3,6 @@
 async function repeat() {
   const answer = await call().catch(String);
   console.log(`answer ${Date.now() / 1000} ${answer.length > 10_000 ? `${answer.length} bytes` : answer}`);
-  setTimeout(repeat, 250);
+  setTimeout(repeat, Number(process.argv[2]));
 }
 repeat();

@@ -1,6 +1,6 @@
 """Repeats `call()` of a code block, and prints the time and the answer or error, or the length of a large answer.
 
-Usage: call_loop.py FILE
+Usage: call_loop.py FILE PAUSE_MILLISECONDS
 """
 
 import runpy
@@ -14,4 +14,4 @@ while True:
     except Exception as error:
         answer = repr(error)
     print("answer", time.time(), f"{len(answer)} bytes" if len(answer) > 10_000 else answer, flush=True)
-    time.sleep(0.25)
+    time.sleep(int(sys.argv[2]) / 1000)

@@ -8,10 +8,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use decisions::{
-    cluster::{Change, Cluster},
-    constraints,
-    evidence::WATCH_DURATION,
-    names::ObjectKey,
+    cluster::Cluster, constraints, evidence::WATCH_DURATION, names::ObjectKey, objects::Change,
 };
 use futures::StreamExt;
 use kube::{

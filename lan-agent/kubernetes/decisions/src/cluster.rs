@@ -16,20 +16,13 @@ use crate::{
     constraints::{Constraint, Constraints},
     export::Catalog,
     names::{COMPANION_LABEL, ObjectKey, SERVICE_NAME_LABEL},
-    objects::{EndpointSlice, Labels, Node, Service, ServiceKind},
+    objects::{Change, EndpointSlice, Labels, Node, Service, ServiceKind},
     settings::{self, Settings},
     view::{Mode, ServiceView},
 };
 
 const POD_LOAD_BALANCER: &str = "the Service cannot be drained, because a cloud's load balancer sends traffic \
     directly to its pods and skips remote endpoints: give the load balancer a Service of its own, or node targets";
-
-#[derive(Debug)]
-pub enum Change<T> {
-    Listed(Vec<T>),
-    Applied(T),
-    Deleted(T),
-}
 
 /// Which Services may take part.
 #[derive(Debug, Clone, Default, PartialEq)]

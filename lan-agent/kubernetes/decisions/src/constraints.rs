@@ -11,9 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 
 use crate::{
-    cluster::Change,
     names::{self, ObjectKey},
-    objects::{Labels, Metadata, Service},
+    objects::{Change, Labels, Metadata, Service},
 };
 
 /// The group, version and kind of each watched resource, and its plural. The last two only exist on AWS.

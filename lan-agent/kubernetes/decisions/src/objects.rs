@@ -11,6 +11,14 @@ use crate::names::{self, ObjectKey};
 
 pub type Labels = BTreeMap<String, String>;
 
+/// What a list or a watch has reported.
+#[derive(Debug)]
+pub enum Change<T> {
+    Listed(Vec<T>),
+    Applied(T),
+    Deleted(T),
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Metadata {

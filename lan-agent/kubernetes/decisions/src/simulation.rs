@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 use crate::{
     admission::ImportRules,
     answer::{Answers, Entry, Response},
-    cluster::{Change, Cluster},
+    cluster::Cluster,
     evidence::{self, Evidence, ExportLease, ExportOutcome, ExportStatus, STEP_DOWN_AGE},
     export::{self, Instances},
     import, names,
-    objects::{EndpointSlice, Service},
+    objects::{Change, EndpointSlice, Service},
     routing::{self, Write},
     tests::{key, parse, service, slice},
     view::ServiceView,

@@ -45,7 +45,8 @@ pub(crate) const ACCEPT: CliCommand = CliCommand {
            $ % federation accept -finding=nowhere:batch -undo dc2",
     flags: flags! {
         "finding=name" => "The rule and the subject: nowhere:SERVICE, capacity:SERVICE, path:SERVICE, \
-                           errors:SERVICE, unconfirmed:SERVICE, dependency:KIND or majority:DATACENTER. \
+                           errors:SERVICE, unconfirmed:SERVICE, egress:DATACENTER/NAMESPACE, dependency:KIND or \
+                           majority:DATACENTER. \
                            For callers: caller:SERVICE, caller:SERVICE@NODE or caller:*@NODE; NODE can be an IP address.",
         "reason=text" => "Why it is accepted. Required.",
         "undo" => "No longer accept the finding.",

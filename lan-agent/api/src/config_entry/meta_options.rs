@@ -6,7 +6,10 @@
 use serde_json::{Map, Value};
 
 use super::{kinds::FAILOVER, resolver::ANY_SUBSET};
-use crate::json_record::{FieldError, normalize, spelling::normalized};
+use crate::json_record::{
+    FieldError, normalize,
+    spelling::{normalized, resembles},
+};
 
 /// Any other key with this beginning is a misspelled option.
 const RESERVED_PREFIX: &str = "causeway";
@@ -24,12 +27,13 @@ pub(super) fn apply(entry: &Map<String, Value>) -> Result<Map<String, Value>, Fi
 }
 
 fn add_option(entry: &mut Map<String, Value>, key: &str, text: &Value) -> Result<(), FieldError> {
-    let name = normalized(&key.replace('-', ""));
-    if !name.starts_with(RESERVED_PREFIX) {
-        return Ok(());
-    }
-    let field = options().find(|field| name == format!("{OPTION_PREFIX}{}", normalized(field)));
-    let field = field.ok_or_else(unknown_option)?;
+    let name = normalized(&key.trim().replace('-', ""));
+    let name_of = |field: &str| format!("{OPTION_PREFIX}{}", normalized(field));
+    let Some(field) = options().find(|field| name == name_of(field)) else {
+        let is_misspelled = name.starts_with(RESERVED_PREFIX)
+            || options().any(|field| resembles(&name, &name_of(field)));
+        return if is_misspelled { Err(unknown_option()) } else { Ok(()) };
+    };
 
     // Meta only has texts, so numbers, lists and maps are written as JSON.
     let value = text.as_str().and_then(|text| serde_json::from_str(text).ok());

@@ -524,6 +524,7 @@ fn an_unknown_invalid_or_conflicting_option_in_meta_is_rejected() {
     for (key, value, reason) in [
         ("causeway-failover-retrun", "manual", "expected one of causeway-failover-min-healthy, "),
         ("causeway-return", "manual", "unknown option"),
+        ("causway-failover-return", "manual", "unknown option"),
         ("causeway-failover-service", "other", "unknown option"),
         ("causeway-failover-hold-down", "30", "unit"),
         ("causeway-failover-on-errors", "sometimes", "\"off\", \"report\" or \"move\""),

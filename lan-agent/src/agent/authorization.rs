@@ -43,10 +43,12 @@ impl Agent {
         }
     }
 
-    /// Tells whether a token may read a service, without waiting for silent servers.
-    pub(crate) async fn may_read_service(&self, secret: &Secret, service: &str) -> bool {
-        let authorizer = self.authorizer_within(secret, TOKEN_CHECK_TIMEOUT).await;
-        authorizer.is_ok_and(|authorizer| authorizer.may_read(Resource::Service, service))
+    /// Like [`Agent::authorizer`], without waiting for silent servers.
+    pub(crate) async fn known_authorizer(
+        &self,
+        secret: &Secret,
+    ) -> Result<Arc<Authorizer>, RpcError> {
+        self.authorizer_within(secret, TOKEN_CHECK_TIMEOUT).await
     }
 
     /// Like [`Agent::authorizer`]. After the timeout, `down_policy` applies.

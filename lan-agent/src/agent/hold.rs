@@ -1,7 +1,7 @@
 //! Lets the requests of HTTP clients outlast a short silence of the local servers, as Consul does.
 //!
-//! A request that found no server, and that no cache or fallback server has answered, waits until a server is back and is then
-//! repeated. It fails once the silence has lasted for `rpc_hold_timeout`, so during a long outage new requests fail at once.
+//! A request that found no server, and that no cache or fallback server has answered, is repeated until one of them answers.
+//! It fails once the silence has lasted for `rpc_hold_timeout`, so during a long outage new requests fail at once.
 //! Servers that have no leader, or no route to a datacenter, are not silent: their errors are final.
 
 use std::{sync::Arc, time::Duration};
@@ -18,8 +18,8 @@ use super::{
 };
 use crate::servers::server_status::Reachability;
 
-/// How often a waiting request looks whether a server is back.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The pause between two attempts. While no server is connected, an attempt sends nothing to the local servers.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Sends a request with `send`, and repeats it after a silence. Servers apply each request ID only once.
 pub(crate) async fn call<F: Future<Output = Result<Answer, RpcError>>>(
@@ -106,17 +106,13 @@ impl<'a> Hold<'a> {
             return false;
         }
 
-        loop {
-            let silent_since = client.silent_since().map_or(failed_at, |at| at.min(failed_at));
-            let end = self.deadline.min(silent_since + self.agent.config.hold_timeout);
-            if Instant::now() >= end || self.agent.stopping().is_cancelled() {
-                return false;
-            }
-            sleep_until(end.min(Instant::now() + POLL_INTERVAL)).await;
-            if !self.agent.is_disconnected() {
-                return true;
-            }
+        let silent_since = client.silent_since().map_or(failed_at, |at| at.min(failed_at));
+        let end = self.deadline.min(silent_since + self.agent.config.hold_timeout);
+        if Instant::now() >= end || self.agent.stopping().is_cancelled() {
+            return false;
         }
+        sleep_until(end.min(Instant::now() + RETRY_INTERVAL)).await;
+        true
     }
 
     fn remaining(&self, blocking: Option<Blocking>) -> Option<Blocking> {
@@ -141,7 +137,7 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Servers that are silent at first. They answer with these errors, and then with success.
+    /// Servers that are silent at first. Requests get these errors, and then success unless the servers are still silent.
     struct Servers {
         status: watch::Sender<ServerStatus>,
         errors: Mutex<Vec<RpcError>>,
@@ -152,8 +148,11 @@ mod tests {
         fn call(&self, request: RpcRequest) -> SendFuture<Result<Answer, RpcError>> {
             self.requests.lock().push(request);
             let mut errors = self.errors.lock();
-            let answer =
-                if errors.is_empty() { Ok(Answer::plain("true")) } else { Err(errors.remove(0)) };
+            let answer = match self.current_status().disconnect_reason() {
+                _ if !errors.is_empty() => Err(errors.remove(0)),
+                Some(_) => Err(silent()),
+                None => Ok(Answer::plain("true")),
+            };
             Box::pin(std::future::ready(answer))
         }
 
@@ -192,24 +191,24 @@ mod tests {
     }
 
     async fn change_after(servers: &Servers, delay: Duration, reachability: Reachability) {
-        sleep(delay - POLL_INTERVAL / 2).await;
+        sleep(delay - RETRY_INTERVAL / 2).await;
         servers.status.send_replace(ServerStatus { reachability, since: Instant::now() });
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_is_repeated_with_its_id_and_the_rest_of_its_wait() {
-        let (servers, agent) = start(&[silent()]);
+        let (servers, agent) = start(&[]);
         let blocking = Blocking { index: 1, wait: 60 * SECOND };
         let back = change_after(&servers, 2 * SECOND, Reachability::Connected);
         assert_eq!(tokio::join!(send(&agent, Some(blocking)), back).0, (None, 2 * SECOND));
-        let [first, second] = &servers.requests.lock()[..] else { panic!("not two attempts") };
-        assert_eq!(first.request_id, second.request_id);
-        assert_eq!(second.blocking, Some(Blocking { wait: 58 * SECOND, ..blocking }));
+        let [first, .., last] = &servers.requests.lock()[..] else { panic!("only one attempt") };
+        assert_eq!(first.request_id, last.request_id);
+        assert_eq!(last.blocking, Some(Blocking { wait: 58 * SECOND, ..blocking }));
     }
 
     #[tokio::test(start_paused = true)]
     async fn requests_fail_at_once_when_the_silence_has_lasted() {
-        let (_servers, agent) = start(&[silent(), silent()]);
+        let (_servers, agent) = start(&[]);
         sleep(3 * SECOND).await;
         assert_eq!(send(&agent, None).await, (Some(silent()), HOLD_TIMEOUT - 3 * SECOND));
         assert_eq!(send(&agent, None).await, (Some(silent()), Duration::ZERO));
@@ -226,8 +225,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_later_error_does_not_hide_that_a_write_may_have_been_applied() {
         let unknown = RpcError::Failed("it may have been applied".to_owned());
-        let (servers, agent) = start(&[unknown.clone(), RpcError::NoLeader]);
-        let back = change_after(&servers, SECOND, Reachability::Leaderless);
-        assert_eq!(tokio::join!(send(&agent, None), back).0, (Some(unknown), SECOND));
+        let (_servers, agent) = start(&[unknown.clone(), silent(), RpcError::NoLeader]);
+        assert_eq!(send(&agent, None).await, (Some(unknown), 2 * RETRY_INTERVAL));
     }
 }

@@ -27,7 +27,7 @@ use super::{
     lookup::{CachePolicy, MISSING_SERVICE, selection},
     reply::{ApiReply, ApiResult},
 };
-use crate::agent::lookup::{LookupRequest, is_unavailable};
+use crate::agent::lookup::{LookupAnswer, LookupRequest, is_unavailable};
 
 /// How long a check waits if the cache has no answer. Load balancers usually give up after two seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -62,11 +62,22 @@ pub(super) async fn answer(cx: RequestContext) -> ApiResult {
     let request = cx.lookup_request(lookup, CachePolicy::IfRequested)?;
     let token = request.key.token.clone();
     let is_consistent = request.consistency == Consistency::Consistent;
+    let own_percent = async || {
+        let authorizer = cx.agent.known_authorizer(&token).await.ok()?;
+        own_percent(&cx, &service).filter(|_| authorizer.may_read(Resource::Service, &service))
+    };
+
     let (percent, is_filtered) = match look_up(&cx, request).await {
-        Ok(answer) => (local_percent(&answer, home)?, answer.meta.filtered),
+        Ok(LookupAnswer { answer, age }) => {
+            let percent = match local_percent(&answer, home)? {
+                // An instance may have recovered since the cache got its empty answer.
+                None if age.is_some() && !answer.meta.filtered => own_percent().await,
+                percent => percent,
+            };
+            (percent.unwrap_or(0), answer.meta.filtered)
+        }
         Err(error) if is_unavailable(&error) && !is_consistent => {
-            let may_read = cx.agent.may_read_service(&token, &service).await;
-            (own_percent(&cx, &service).filter(|_| may_read).ok_or(error)?, false)
+            (own_percent().await.ok_or(error)?, false)
         }
         Err(error) => return Err(error.into()),
     };
@@ -74,9 +85,11 @@ pub(super) async fn answer(cx: RequestContext) -> ApiResult {
         return Ok(ApiReply::text(PLAIN_TEXT, format!("{home} serves {service}\n")));
     }
 
-    // A wrong token must not look like an outage.
-    let permission = Permission::exact(Resource::Service, Access::Read, &service);
-    cx.agent.authorizer(&token).await?.require(&permission)?;
+    // A wrong token must not look like an outage, nor an outage like a wrong token.
+    let authorizer = cx.agent.known_authorizer(&token).await?;
+    if authorizer.is_checked() {
+        authorizer.require(&Permission::exact(Resource::Service, Access::Read, &service))?;
+    }
     if is_filtered {
         let text =
             "Permission denied: the token may not read all instances that answer, or their nodes\n";
@@ -90,14 +103,14 @@ pub(super) async fn answer(cx: RequestContext) -> ApiResult {
     Ok(ApiReply::text(PLAIN_TEXT, text).with_status(StatusCode::SERVICE_UNAVAILABLE))
 }
 
-async fn look_up(cx: &RequestContext, request: LookupRequest) -> Result<Answer, RpcError> {
+async fn look_up(cx: &RequestContext, request: LookupRequest) -> Result<LookupAnswer, RpcError> {
     if request.consistency == Consistency::Consistent {
-        return Ok(cx.agent.look_up(request).await?.answer);
+        return cx.agent.look_up(request).await;
     }
     let wait = request.blocking.map_or(ANSWER_TIMEOUT, |_| cx.agent.timeout(request.blocking));
     let found = cx.agent.look_up(LookupRequest { consistency: Consistency::Stale, ..request });
     let late = |_| RpcError::Deadline("no server answered in time".to_owned());
-    Ok(timeout(wait, found).await.map_err(late)??.answer)
+    timeout(wait, found).await.map_err(late)?
 }
 
 /// Returns 100 if an instance of this agent is healthy, and otherwise 0. Returns `None` if the agent has no instance that the
@@ -126,8 +139,8 @@ fn parse_threshold(text: &str) -> Result<u64, RequestError> {
     })
 }
 
-/// Returns the share of the local instances, by their weights. It is only 0 if there is none.
-fn local_percent(answer: &Answer, home: &Datacenter) -> Result<u64, RequestError> {
+/// Returns the share of the local instances, by their weights. It is only 0 if there is none, and `None` for an empty answer.
+fn local_percent(answer: &Answer, home: &Datacenter) -> Result<Option<u64>, RequestError> {
     let instances: Vec<InstanceWithChecks> = msgpack::decode(&answer.body)
         .map_err(|error| RequestError::internal(format!("invalid answer: {error}")))?;
     let weight = |instance: &InstanceWithChecks| u64::from(instance.service.weights.passing.max(1));
@@ -136,7 +149,8 @@ fn local_percent(answer: &Answer, home: &Datacenter) -> Result<u64, RequestError
     let local = local.filter(|it| Trust::Remote.includes(&it.node, &it.service));
     let all: u64 = instances.iter().map(weight).sum();
     Ok(match local.map(weight).sum::<u64>() {
-        0 => 0,
-        local => ((100 * local + all / 2) / all).max(1),
+        _ if all == 0 => None,
+        0 => Some(0),
+        local => Some(((100 * local + all / 2) / all).max(1)),
     })
 }

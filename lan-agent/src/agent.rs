@@ -12,6 +12,7 @@ pub mod lookup;
 pub mod mesh;
 pub mod process;
 pub(crate) mod registrations;
+pub(crate) mod remote_lookups;
 mod sync_failure;
 
 use std::{
@@ -45,6 +46,7 @@ use uuid::{Builder, Uuid};
 use self::{
     mesh::{envoy_support::GrpcPorts, leaf_table::LeafTable},
     process::ProcessHandles,
+    remote_lookups::RemoteLookups,
 };
 use crate::{
     cache::{Cache, CacheKey},
@@ -52,7 +54,6 @@ use crate::{
     limits::large_bodies::LargeBodies,
     local::LocalServices,
     metrics::AgentMetrics,
-    path_checks::remote_lookups::RemoteLookups,
     pool::{LanPool, event_log::EventLog},
     servers::{coalescer::Coalescer, rpc_client::RpcClient},
     tokens::{AgentTokens, cache::TokenCache},

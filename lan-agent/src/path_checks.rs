@@ -3,11 +3,11 @@
 //! The leader chooses the agents and the addresses, and judges the results ([`api::rpc::path_check`]).
 
 pub mod prober;
-pub(crate) mod remote_lookups;
 
 use std::{sync::Arc, time::Duration};
 
 use api::{
+    acl::Secret,
     catalog::Text,
     rpc::{
         Operation, RpcError,
@@ -65,15 +65,19 @@ pub async fn run(
     let mut next_round = Instant::now();
     loop {
         sleep_until(next_round).await;
-        if mode == PathCheckMode::WhileMoved {
-            add_remote_lookups(&agent, &scope, &mut moved).await;
-            request.scope.services.clone_from(&moved);
-        }
+        let signal = match mode {
+            PathCheckMode::Always => SignalRequest::CheckPaths(request.clone()),
+            PathCheckMode::WhileMoved => {
+                add_remote_lookups(&agent, &scope, &mut moved).await;
+                let (services, tokens) = moved.iter().cloned().unzip();
+                request.scope.services = services;
+                SignalRequest::CheckMovedPaths(request.clone(), tokens)
+            }
+        };
+        request.results.clear();
         next_round = Instant::now() + ROUND_TIME;
 
-        let assignment = exchange(&agent, mode, request.clone()).await;
-        request.results.clear();
-        let assignment = match assignment {
+        let assignment = match exchange(&agent, signal).await {
             Ok(assignment) => assignment,
             // Other parts of the agent report a missing leader or a missing server.
             Err(error @ (RpcError::Bad(_) | RpcError::Denied(_))) => {
@@ -102,11 +106,11 @@ pub async fn run(
 }
 
 /// Adds the latest remote lookups in `scope` to `moved`, in place of the oldest. Waits until there is at least one.
-async fn add_remote_lookups(agent: &Agent, scope: &ServiceScope, moved: &mut Vec<Text>) {
+async fn add_remote_lookups(agent: &Agent, scope: &ServiceScope, moved: &mut Vec<(Text, Secret)>) {
     loop {
         let mut latest = agent.remote_lookups.take();
-        latest.retain(|service| scope.contains(service));
-        moved.retain(|service| !latest.contains(service));
+        latest.retain(|(service, _)| scope.contains(service));
+        moved.retain(|(service, _)| latest.iter().all(|(other, _)| other != service));
         moved.splice(..0, latest);
         moved.truncate(MOVED_SERVICES_MAX);
         if !moved.is_empty() {
@@ -116,15 +120,7 @@ async fn add_remote_lookups(agent: &Agent, scope: &ServiceScope, moved: &mut Vec
     }
 }
 
-async fn exchange(
-    agent: &Agent,
-    mode: PathCheckMode,
-    request: PathCheckRequest,
-) -> Result<PathAssignment, RpcError> {
-    let request = match mode {
-        PathCheckMode::Always => SignalRequest::CheckPaths(request),
-        PathCheckMode::WhileMoved => SignalRequest::CheckMovedPaths(request),
-    };
+async fn exchange(agent: &Agent, request: SignalRequest) -> Result<PathAssignment, RpcError> {
     let answer = agent.call_as_agent(Operation::Signals(request)).await?;
     serde_json::from_slice(&answer.body).map_err(|error| RpcError::Failed(error.to_string()))
 }

@@ -30,7 +30,7 @@ pub struct CallerLimit {
 }
 
 /// Agents that check a path have failed to connect.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathFailure {
     /// An address and its error.
     #[serde(rename = "e")]
@@ -39,6 +39,10 @@ pub struct PathFailure {
     /// connect; `error` then names the others.
     #[serde(rename = "a")]
     pub agents: Vec<Text>,
+    /// Whether the instances may only listen on UDP, behind a firewall that drops TCP. Such a failure is no finding. Earlier
+    /// versions drop this field.
+    #[serde(rename = "d", default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_doubtful: bool,
 }
 
 /// Lookups that have moved because of errors.
@@ -106,9 +110,12 @@ impl CallerLimitTable {
     pub(super) fn update(&mut self, changes: Vec<LimitChange>) -> bool {
         let mut is_complete = true;
         for LimitChange { key, before, after } in changes {
-            // A server may have lost `failed_percent` while it ran an earlier version, so that field is not compared.
+            // A server may have lost `failed_percent` and `is_doubtful` while it ran an earlier version, so they are not compared.
             let known = self.get(&key).cloned().unwrap_or_default();
-            if (known.path, known.errors) != (before.path, before.errors) {
+            let compared = |limit: CallerLimit| {
+                (limit.path.map(|path| (path.error, path.agents)), limit.errors)
+            };
+            if compared(known) != compared(before) {
                 is_complete = false;
             } else if after == CallerLimit::default() {
                 self.limits.remove(&key);

@@ -135,7 +135,8 @@ async fn protocol_at(addr: SocketAddr) -> PortProtocol {
         {
             PortProtocol::Udp
         }
-        Ok(Err(_)) | Err(_) => PortProtocol::Unknown,
+        Ok(Err(_)) => PortProtocol::Unknown,
+        Err(_) => PortProtocol::Silent,
     }
 }
 

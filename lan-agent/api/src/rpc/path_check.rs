@@ -36,9 +36,11 @@ pub enum PathCheckMode {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PortProtocol {
-    /// Nothing listens, or the server cannot reach the instances.
+    /// Nothing listens, or the server has no route to the instances.
     #[default]
     Unknown,
+    /// No response, as from a firewall.
+    Silent,
     /// Only UDP.
     Udp,
     Tcp,

@@ -8,7 +8,7 @@ use super::{
     requirement::{Requirement, exact},
 };
 use crate::{
-    acl::{Access, Resource},
+    acl::{Access, Resource, Secret},
     catalog::Text,
 };
 
@@ -17,8 +17,10 @@ use crate::{
 pub enum SignalRequest {
     /// Reports the results of path checks, and returns a [`super::path_check::PathAssignment`].
     CheckPaths(PathCheckRequest),
-    /// The same with [`super::path_check::PathCheckMode::WhileMoved`]. The scope names the services that the callers use.
-    CheckMovedPaths(PathCheckRequest),
+    /// The same with [`super::path_check::PathCheckMode::WhileMoved`]. The scope names the services that the callers use. The
+    /// agent also gets the addresses that these tokens of its callers may read, because its own token rarely applies in another
+    /// datacenter.
+    CheckMovedPaths(PathCheckRequest, Vec<Secret>),
     /// Returns the [`super::path_check::PortProtocol`] of the local instances of each of these services.
     FindProtocols { services: Vec<Text> },
     /// `/v1/federation/failover/errors`: the reported requests and errors of one service, or of all.
@@ -31,7 +33,7 @@ pub enum SignalRequest {
 impl SignalRequest {
     pub(super) fn effect(&self) -> Effect {
         match self {
-            Self::CheckPaths(_) | Self::CheckMovedPaths(_) => Effect::Write,
+            Self::CheckPaths(_) | Self::CheckMovedPaths(..) => Effect::Write,
             Self::ErrorRates { .. } | Self::ErrorObservers { .. } | Self::FindProtocols { .. } => {
                 Effect::Read
             }
@@ -40,7 +42,7 @@ impl SignalRequest {
 
     pub(super) fn priority(&self) -> Priority {
         match self {
-            Self::CheckPaths(_) | Self::CheckMovedPaths(_) => Priority::Essential,
+            Self::CheckPaths(_) | Self::CheckMovedPaths(..) => Priority::Essential,
             Self::ErrorRates { .. } => Priority::Normal,
             Self::ErrorObservers { .. } | Self::FindProtocols { .. } => Priority::Internal,
         }
@@ -48,7 +50,7 @@ impl SignalRequest {
 
     pub(super) fn requirement(&self) -> Requirement<'_> {
         match self {
-            Self::CheckPaths(check) | Self::CheckMovedPaths(check) => {
+            Self::CheckPaths(check) | Self::CheckMovedPaths(check, _) => {
                 exact(Resource::Node, Access::Write, &check.node)
             }
             Self::ErrorRates { .. } => Requirement::Filtered,
@@ -57,7 +59,7 @@ impl SignalRequest {
     }
 
     pub(super) fn written_len(&self) -> usize {
-        let (Self::CheckPaths(check) | Self::CheckMovedPaths(check)) = self else { return 0 };
+        let (Self::CheckPaths(check) | Self::CheckMovedPaths(check, _)) = self else { return 0 };
         let PathCheckRequest { node, scope, .. } = check;
         scope.services.iter().chain(&scope.exclude).chain([node]).map(|name| name.len()).sum()
     }

@@ -92,4 +92,8 @@ async fn by_default_a_blocked_path_ends_the_hold_down() {
     wait_until_served_by("dc2").await;
     set_check("pass").await;
     wait_until_served_by("dc1").await;
+
+    // The path stays in the checks, so that its repair is noticed.
+    let _repaired = TcpListener::bind((host, 7000)).await.unwrap();
+    server("dc1").wait_for_log("the path does not fail any more").await;
 }

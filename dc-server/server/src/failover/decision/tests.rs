@@ -94,7 +94,11 @@ fn only_a_lossy_or_leaderless_datacenter_loses_lookups() {
 #[test]
 fn a_path_that_one_agent_fails_to_use_ends_an_overflow_and_a_hold_down_but_is_not_skipped() {
     let with_failed_path = |federation: &mut TestFederation, number| {
-        let path = Some(PathFailure { error: "no response".into(), agents: vec!["n1".into()] });
+        let path = Some(PathFailure {
+            error: "no response".into(),
+            agents: vec!["n1".into()],
+            ..Default::default()
+        });
         let after = CallerLimit { path, ..CallerLimit::default() };
         let key = ("web".into(), dc(number));
         let changes = vec![LimitChange { key, before: CallerLimit::default(), after }];

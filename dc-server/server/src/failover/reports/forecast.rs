@@ -456,7 +456,8 @@ fn target_ceilings(view: &FederationView, decision: &Decision) -> Vec<TargetCeil
 fn failed_paths(view: &FederationView, decision: &Decision) -> Vec<FailedPath> {
     let failed = |FailoverTarget { dc, service, .. }: &FailoverTarget| {
         let datacenter = dc.clone()?;
-        let failure = view.caller_limit(&datacenter, service)?.path.as_ref()?;
+        let failure = view.caller_limit(&datacenter, service)?.path.as_ref();
+        let failure = failure.filter(|failure| !failure.is_doubtful)?;
         let error = &failure.error;
         let agents = failure.agents.join(", ");
         let error = match failure.agents.len() {

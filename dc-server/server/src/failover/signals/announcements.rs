@@ -6,12 +6,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::{catalog::Text, rpc::path_check::ServicePath};
 use state::caller_limits::{LimitChange, LimitKey};
 use topology::Datacenter;
 use tracing::{info, warn};
 use wan_federation::health::timeline::{TimelineEventKind, TimelineNote};
 
-use super::{error_moves::MoveNote, observer_series::STATUS_WINDOW, requests::is_registered};
+use super::{
+    error_moves::MoveNote, observer_series::STATUS_WINDOW, requests::is_registered,
+    route_results::PathVerdict,
+};
 use crate::{
     failover::{Failover, facts::view::FederationView},
     metrics::SignalMetrics,
@@ -132,6 +136,10 @@ impl Announcements {
         // The services that each event is about.
         let mut events: BTreeMap<(&Datacenter, String), Vec<&str>> = BTreeMap::new();
         let home = failover.home();
+        let is_open = |service: &Text, dc: &Datacenter| {
+            let path = ServicePath { service: service.clone(), dc: dc.clone() };
+            failover.signals.paths.lock().verdict(&path) == PathVerdict::Open
+        };
         for LimitChange { key: (service, dc), before, after } in changes {
             let text = match (&before.path, &after.path) {
                 (None, Some(failure)) => {
@@ -139,6 +147,10 @@ impl Announcements {
                     let callers =
                         if failure.agents.is_empty() { "some callers" } else { "callers" };
                     format!("{callers} in {home} cannot reach instances in {dc}")
+                }
+                (Some(_), None) if !is_open(service, dc) => {
+                    info!(%service, %dc, "the failed path is no longer checked");
+                    format!("failed paths from {home} to {dc} are no longer checked")
                 }
                 (Some(_), None) => {
                     info!(%service, %dc, "the path does not fail any more");

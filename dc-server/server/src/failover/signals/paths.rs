@@ -366,7 +366,7 @@ impl PathTable {
             if let Some(caller) = caller {
                 let error =
                     format!("{}, by the route of the caller {caller}", failure.error).into();
-                return PathVerdict::Failed(PathFailure { error, agents: Vec::new() });
+                return PathVerdict::Failed(PathFailure { error, ..Default::default() });
             }
         }
         others.retain(|(_, caller)| is_used(caller));
@@ -413,7 +413,7 @@ impl PathTable {
 
 impl RouteState {
     /// If even their own datacenter cannot connect to the instances, the fault may not be in the path. Only operators who have
-    /// turned the checks on want to know that.
+    /// turned the checks on get a finding for that.
     fn verdict(&self, route: PathRoute, checkers: &[Checker<'_>]) -> PathVerdict {
         let mut failure = match self.results.verdict(checkers) {
             PathVerdict::Failed(failure) => failure,
@@ -428,7 +428,12 @@ impl RouteState {
             (PathRoute::Mesh(_), _) | (_, Some((PortProtocol::Tcp, _))) => {
                 PathVerdict::Failed(failure)
             }
-            (_, Some((PortProtocol::Unknown, _))) if is_enabled => PathVerdict::Failed(failure),
+            (_, Some((PortProtocol::Unknown | PortProtocol::Silent, _))) if is_enabled => {
+                PathVerdict::Failed(failure)
+            }
+            (_, Some((PortProtocol::Silent, _))) => {
+                PathVerdict::Failed(PathFailure { is_doubtful: true, ..failure })
+            }
             (_, Some((PortProtocol::Unknown | PortProtocol::Udp, _))) => PathVerdict::Unchecked,
             (_, None) => PathVerdict::Pending,
         }

@@ -47,7 +47,7 @@ use super::{
     routes::{self, PathRoute},
 };
 use crate::{
-    context::{Context, decode, forward::GATHER_TIMEOUT},
+    context::{Context, access::engine::RequestAccess, decode, forward::GATHER_TIMEOUT},
     failover::{
         Failover,
         facts::{target::FailoverTarget, view::FederationView},
@@ -77,10 +77,15 @@ impl SignalRequests {
     ) -> Result<Answer, RpcError> {
         match signal {
             SignalRequest::CheckPaths(check) => {
-                self.check_paths(request, PathCheckMode::Always, check, authorizer)
+                let access = self.context.request_access(request, authorizer);
+                self.check_paths(PathCheckMode::Always, check, &[access])
             }
-            SignalRequest::CheckMovedPaths(check) => {
-                self.check_paths(request, PathCheckMode::WhileMoved, check, authorizer)
+            SignalRequest::CheckMovedPaths(check, tokens) => {
+                let own = self.context.request_access(request, authorizer);
+                let tokens = BTreeSet::from_iter(tokens.iter().take(MOVED_SERVICES_MAX));
+                let callers = tokens.into_iter().filter_map(|token| own.with_token(token).ok());
+                let access = Vec::from_iter(callers.chain([own.clone()]));
+                self.check_paths(PathCheckMode::WhileMoved, check, &access)
             }
             SignalRequest::FindProtocols { services } => self.find_protocols(services).await,
             SignalRequest::ErrorRates { service, scope } => {
@@ -90,13 +95,13 @@ impl SignalRequests {
         }
     }
 
-    /// Records the results of an agent's path checks, and answers with its next probes.
+    /// Records the results of an agent's path checks, and answers with its next probes, as far as one of the tokens in `access`
+    /// may read their services.
     fn check_paths(
         &self,
-        request: &RpcRequest,
         mode: PathCheckMode,
         PathCheckRequest { node, scope, translates_wan, probes_gateways, results }: &PathCheckRequest,
-        authorizer: &Arc<Authorizer>,
+        access: &[RequestAccess],
     ) -> Result<Answer, RpcError> {
         if scope.services.len().max(scope.exclude.len()) > SCOPE_NAMES_MAX {
             return Err(RpcError::Bad(format!(
@@ -105,7 +110,6 @@ impl SignalRequests {
         }
 
         let view = self.failover.view();
-        let access = self.context.request_access(request, authorizer);
         let node = fold(node);
         let now = self.failover.start.elapsed();
         let scope = match mode {
@@ -126,7 +130,9 @@ impl SignalRequests {
 
         let host = view.rules().catalog().host(&node);
         let is_server = host.is_some_and(|host| host.instance(&CONSUL_SERVICE.into()).is_some());
-        let is_permitted = |path: &ServicePath| access.may_read_service(&path.dc, &path.service);
+        let is_permitted = |path: &ServicePath| {
+            access.iter().any(|token| token.may_read_service(&path.dc, &path.service))
+        };
         let checker = Checker { node: &node, is_server, mode };
         let is_spare = !table.admit(checker, &scope, is_permitted, now);
         let denied_in = table.authorize(&node, is_permitted).map(|path| path.dc);

@@ -134,7 +134,11 @@ impl RouteResults {
         let witnesses = self.preferred(checkers, 2);
         if witnesses.iter().all(|witness| self.failures_of(witness.node) >= FAILURES_MIN) {
             let error = self.error_of(witnesses.first()?.node)?.clone();
-            return Some(PathVerdict::Failed(PathFailure { error, agents: names(&witnesses) }));
+            return Some(PathVerdict::Failed(PathFailure {
+                error,
+                agents: names(&witnesses),
+                ..Default::default()
+            }));
         }
 
         let is_open =
@@ -149,7 +153,7 @@ impl RouteResults {
         let other = witnesses.iter().find(|witness| is_open(witness))?.node;
         let error =
             format!("{error}, from {}, although {other} can connect", names(&judges).join(", "));
-        Some(PathVerdict::Failed(PathFailure { error: error.into(), agents: Vec::new() }))
+        Some(PathVerdict::Failed(PathFailure { error: error.into(), ..Default::default() }))
     }
 
     /// Returns why an agent should probe the route now; `None` if it should not.

@@ -156,7 +156,7 @@ fn mode_of_caller(view: &FederationView, caller: &str, upstream: &str) -> Option
 }
 
 /// Returns the name of a service and of its targets, in lower case, if its lookups have moved or are on their way back.
-/// That includes the time in which a failed path keeps them from moving.
+/// A path that has failed meanwhile is checked until it is open again.
 pub(super) fn moved_targets(view: &FederationView, service: &Text) -> Vec<Text> {
     let Ok(Some(Decision { plan, candidates, moved, .. })) =
         decide(view, &FailoverSubject::service(service))
@@ -164,12 +164,13 @@ pub(super) fn moved_targets(view: &FederationView, service: &Text) -> Vec<Text> 
         return Vec::new();
     };
 
+    let is_impaired = candidates.iter().any(|candidate| candidate.status.is_impaired(&plan.policy));
     let has_failed_path = plan.targets.iter().any(|target| {
         let limit = view.caller_limit(target.datacenter(view), &target.service);
-        limit.is_some_and(|limit| limit.path.is_some())
+        let failure = limit.and_then(|limit| limit.path.as_ref());
+        failure.is_some_and(|failure| is_impaired || !failure.is_doubtful)
     });
-    let is_impaired = candidates.iter().any(|candidate| candidate.status.is_impaired(&plan.policy));
-    if moved == 0 && view.failover(service).is_none() && !(has_failed_path && is_impaired) {
+    if moved == 0 && view.failover(service).is_none() && !has_failed_path {
         return Vec::new();
     }
     plan.targets.iter().map(|target| &target.service).chain([service]).map(fold).collect()

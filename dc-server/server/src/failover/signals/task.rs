@@ -461,11 +461,12 @@ fn stored(view: &FederationView, key: &LimitKey) -> CallerLimit {
     view.rules().caller_limits().get(key).cloned().unwrap_or_default()
 }
 
-/// Returns whether a failure of a path is worth a write: it is new, more agents confirm it, or some callers can connect
+/// Returns whether a failure of a path is worth a write: it is new, more agents confirm it, it gains or loses its doubt, or some callers can connect
 /// again. Its text may differ with each probe.
 fn is_news(failure: &PathFailure, stored: Option<&PathFailure>) -> bool {
     stored.is_none_or(|stored| {
         (failure.is_confirmed() && !stored.is_confirmed())
+            || failure.is_doubtful != stored.is_doubtful
             || failure.agents.is_empty() != stored.agents.is_empty()
     })
 }

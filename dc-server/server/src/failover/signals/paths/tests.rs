@@ -220,21 +220,25 @@ fn many_agents_and_paths_cause_a_bounded_number_of_probes() {
 #[test]
 fn a_failure_counts_by_what_the_own_datacenter_of_the_instances_finds() {
     use PathCheckMode::{Always, WhileMoved};
-    use PortProtocol::{Tcp, Udp, Unknown};
+    use PortProtocol::{Silent, Tcp, Udp, Unknown};
     for (mode, protocol, agents) in [
         (Always, Tcp, Some(3)),
         (Always, Unknown, Some(3)),
         (Always, Udp, None),
         (WhileMoved, Tcp, Some(1)),
+        (Always, Silent, Some(3)),
+        (WhileMoved, Silent, Some(1)),
         (WhileMoved, Unknown, None),
         (WhileMoved, Udp, None),
     ] {
         let mut checks = Checks { mode, protocol, ..Checks::new(1, 5) };
         let failing = match checks.run(10, |_| fails_if(true)) {
             PathVerdict::Unchecked => None,
-            verdict => Some(failure(verdict).agents.len()),
+            verdict => Some(failure(verdict)),
         };
-        assert_eq!(failing, agents, "{mode:?}, {protocol:?}");
+        let is_doubtful = failing.as_ref().is_some_and(|failure| failure.is_doubtful);
+        assert_eq!(is_doubtful, (mode, protocol) == (WhileMoved, Silent));
+        assert_eq!(failing.map(|failure| failure.agents.len()), agents, "{mode:?}, {protocol:?}");
         assert_eq!(checks.table.agents.len(), 3);
         assert_eq!(checks.table.coverage().udp, usize::from(protocol == Udp));
     }

@@ -2,6 +2,7 @@
 //! checks the paths of these services, so it sends no request while all its lookups are answered locally.
 
 use api::{
+    acl::Secret,
     catalog::{CatalogLookup, LookupSubject, Text, fold},
     rpc::{AnswerMeta, path_check::MOVED_SERVICES_MAX},
 };
@@ -13,8 +14,8 @@ use crate::cache::{CacheKey, CachedRead};
 
 #[derive(Debug, Default)]
 pub(crate) struct RemoteLookups {
-    /// In lower case, since the last call of [`Self::take`].
-    services: Mutex<Vec<Text>>,
+    /// The services in lower case, each with the token of a caller, since the last call of [`Self::take`].
+    services: Mutex<Vec<(Text, Secret)>>,
     added: Notify,
 }
 
@@ -31,18 +32,20 @@ impl RemoteLookups {
 
         let service = fold(service);
         let mut services = self.services.lock();
-        if services.len() < MOVED_SERVICES_MAX && !services.contains(&service) {
-            services.push(service);
+        if services.len() < MOVED_SERVICES_MAX
+            && services.iter().all(|(known, _)| *known != service)
+        {
+            services.push((service, key.token.clone()));
             self.added.notify_one();
         }
     }
 
-    pub(super) fn take(&self) -> Vec<Text> {
+    pub(crate) fn take(&self) -> Vec<(Text, Secret)> {
         std::mem::take(&mut self.services.lock())
     }
 
     /// Returns when [`Self::take`] may have a service.
-    pub(super) async fn wait(&self) {
+    pub(crate) async fn wait(&self) {
         self.added.notified().await;
     }
 }

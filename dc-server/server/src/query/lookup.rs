@@ -295,7 +295,7 @@ pub(super) fn body(
     let json = *format == AnswerFormat::Json;
     let InstancePortion { checks: check_rule, qualifies_nodes, .. } = sample.portion;
     let shown = Presentation { wan: selection.wan, weight: None, qualifies_nodes };
-    let view = json::CatalogView { home, presentation: shown };
+    let view = json::CatalogView::new(home, shown);
     let selector = RecordSelector::new(state, home, lookup, visibility)?;
 
     let body = match subject {
@@ -331,7 +331,8 @@ pub(super) fn body(
             }
 
             let presentation = Presentation { weight: sample.apply(&mut found), ..shown };
-            let view = json::CatalogView { presentation, ..view };
+            let derives_ids = check_rule == CheckRule::OnlyCritical;
+            let view = json::CatalogView { presentation, derives_ids, ..view };
             selector.with_destinations(catalog, service, &found, |found| match format {
                 AnswerFormat::Json => json::health(view, found),
                 // The DNS interface omits instances with critical checks.

@@ -86,6 +86,7 @@ async fn failed_local_instances_follow_their_substitutes_unless_the_caller_asks_
     let addresses = Vec::from_iter(rows.iter().map(|row| &row["Node"]["Address"]));
     assert_eq!(addresses, [ADDRESSES[1], ADDRESSES[0]]);
     assert_eq!(all.header("x-causeway-served-dc"), "dc2");
+    assert_ne!(rows[0]["Node"]["ID"], rows[1]["Node"]["ID"], "Traefik would confuse them");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

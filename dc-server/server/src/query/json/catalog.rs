@@ -13,11 +13,13 @@ use api::{
     go_json,
 };
 use bytes::Bytes;
+use primitives::hash::hash;
 use state::{
     catalog::{CatalogHost, IndexedRecord},
     txn::TxnCatalogResult,
 };
 use topology::Datacenter;
+use uuid::Uuid;
 
 use super::{list, put_indexes};
 use crate::query::lookup::{
@@ -32,13 +34,23 @@ pub(in crate::query) struct CatalogView<'a> {
     /// The datacenter that the catalog belongs to.
     pub(in crate::query) home: &'a Datacenter,
     pub(in crate::query) presentation: Presentation,
+    /// Whether nodes without an ID are shown with one that is derived from their name. Traefik identifies an instance by the IDs
+    /// of its node and its service, so it would take the status of a failed instance for that of its substitutes.
+    pub(in crate::query) derives_ids: bool,
 }
 
-impl CatalogView<'_> {
+impl<'a> CatalogView<'a> {
+    pub(in crate::query) fn new(home: &'a Datacenter, presentation: Presentation) -> Self {
+        Self { home, presentation, derives_ids: false }
+    }
+
     fn node<'n>(&self, node: &'n CatalogNode) -> Cow<'n, CatalogNode> {
         let mut shown = node.translate_address(self.presentation.wan);
         if self.presentation.qualifies_nodes {
             shown.to_mut().name = self.node_name(&node.name).as_ref().into();
+        }
+        if self.derives_ids && node.id.is_empty() {
+            shown.to_mut().id = Uuid::from_u64_pair(0, hash(node.name.bytes())).to_string().into();
         }
         shown
     }
@@ -139,7 +151,7 @@ pub(in crate::query) fn checks(view: CatalogView<'_>, checks: &[PlacedCheck<'_>]
 /// A record in the results of a transaction, without the closing brace of the outer object. Empty
 /// values are `null`, including lists.
 pub(super) fn found(out: &mut Vec<u8>, home: &Datacenter, found: &TxnCatalogResult) {
-    let view = CatalogView { home, presentation: Presentation::default() };
+    let view = CatalogView::new(home, Presentation::default());
     match found {
         TxnCatalogResult::Node(record) => {
             out.extend_from_slice(b"{\"Node\":");

@@ -77,7 +77,7 @@ impl ServedCatalog {
 
         let moved: BTreeSet<FoldedKey> = self.moved.keys().map(fold).collect();
         let stays = |name: &str| !moved.contains(&fold(&name.into()));
-        let view = json::CatalogView { home: dc, presentation: Presentation::default() };
+        let view = json::CatalogView::new(dc, Presentation::default());
         let parts = match &request.subject {
             LookupSubject::Service(name) if stays(name) => {
                 vec![json::instances(view, &instances(state.catalog(), name, &selector, |_| true))]
@@ -128,7 +128,7 @@ impl ServedPart {
             weight: self.portion.apply(&mut found),
             qualifies_nodes: self.portion.qualifies_nodes,
         };
-        let view = json::CatalogView { home: dc, presentation };
+        let view = json::CatalogView::new(dc, presentation);
         let selector = RecordSelector::new(state, dc, request, visibility)?;
         Ok(FoundPart { name, instances: found, selector, view })
     }

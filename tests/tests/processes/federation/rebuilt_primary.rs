@@ -167,12 +167,24 @@ async fn rebuilt_primary_has_its_configured_token_once() {
     cluster.agents[0].client().put("/v1/acl/token", token).await.unwrap().ok().unwrap();
     wait_for_tokens(&cluster, 1).await;
 
+    // Otherwise it would be left to chance whether the new dc1 learns that it was rebuilt.
+    let known_clusters = cluster.agents[1].data_dir().join("wan-clusters.json");
+    until(timeouts::RECOVERY, "dc2 has saved the cluster of dc1", async || {
+        std::fs::metadata(&known_clusters).map_err(|error| error.to_string())
+    })
+    .await;
+
     // The new cluster creates the token again before it can reach dc2.
     cluster.agents.iter_mut().for_each(AgentProcess::kill);
     std::fs::remove_dir_all(cluster.agents[0].data_dir()).unwrap();
     cluster.run(0).await;
     cluster.leader("dc1", None).await;
     cluster.run(1).await;
+    until(timeouts::RECOVERY, "dc1 goes on without its local tokens", async || {
+        let (_, out, err) = cluster.agents[0].run(&["operator", "accept", "empty-state"]);
+        out.contains("Accepted").then_some(()).ok_or(out + &err)
+    })
+    .await;
     wait_for_tokens(&cluster, 0).await;
     wait_for_tokens(&cluster, 1).await;
 }

@@ -324,8 +324,7 @@ pub(super) fn body(
             })
         }
         LookupSubject::Health { service, passing } => {
-            let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, check_rule);
-            let mut found = instances(catalog, service, &selector, is_shown);
+            let mut found = shown_instances(catalog, service, &selector, *passing, check_rule);
             if !selection.no_failover {
                 prefer_confirmed(&mut found, remote.map_or(Trust::Local, |_| Trust::Remote));
             }
@@ -360,13 +359,19 @@ pub(super) fn body(
     Ok(body)
 }
 
-/// Tells whether the checks of an instance permit a lookup of its service's health to return it.
-fn is_shown(found: &PlacedInstance<'_>, only_passing: bool, rule: CheckRule) -> bool {
-    match rule {
+/// Returns the instances whose checks permit a lookup of their service's health to return them.
+fn shown_instances<'a>(
+    catalog: &'a Catalog,
+    service: &Text,
+    selector: &RecordSelector<'_>,
+    only_passing: bool,
+    rule: CheckRule,
+) -> Vec<PlacedInstance<'a>> {
+    instances(catalog, service, selector, |found| match rule {
         CheckRule::AsRequested => !only_passing || is_passing(found),
         CheckRule::Ignored => is_on_live_node(found),
         CheckRule::OnlyCritical => is_critical(found),
-    }
+    })
 }
 
 /// Removes the unconfirmed instances that callers would use, unless they are the only ones.

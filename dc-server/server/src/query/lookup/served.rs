@@ -17,7 +17,7 @@ use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{
     InstancePortion, PlacedCheck, PlacedInstance, RecordSelector, ServiceTags, checks, has_meta,
-    instances, is_shown, names, prefer_confirmed, shown_check,
+    instances, names, prefer_confirmed, shown_check, shown_instances,
 };
 use crate::query::{CATALOG, json::catalog as json, visibility::Visibility};
 
@@ -117,8 +117,8 @@ impl ServedPart {
         let mut found = Vec::new();
         if let LookupSubject::Health { service, passing } = &self.lookup.subject {
             let selector = RecordSelector::new(state, dc, &self.lookup, visibility)?;
-            let is_shown = |it: &PlacedInstance<'_>| is_shown(it, *passing, self.portion.checks);
-            found = instances(state.catalog(), service, &selector, is_shown);
+            let checks = self.portion.checks;
+            found = shown_instances(state.catalog(), service, &selector, *passing, checks);
             prefer_confirmed(&mut found, self.trust);
             selector.filter.check_work()?;
         }

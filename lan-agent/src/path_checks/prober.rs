@@ -1,6 +1,6 @@
 //! Connects to instances for path checks.
 //!
-//! Whoever registers an instance chooses its address, so the prober itself enforces where it may connect to.
+//! Any token that registers an instance can choose its address, so the prober itself enforces where it may connect to.
 
 use std::{
     io,

@@ -120,7 +120,7 @@ impl Kubernetes {
             "metadata": {"resourceVersion": service.metadata.resource_version},
             "spec": {"selector": labels},
         });
-        // Whoever writes a selector owns all of it. The end of a failover must not take it from its owner.
+        // The last writer of a selector owns all of it, so the end of a failover must not overwrite it.
         let manager = settings::competing_manager(service).unwrap_or(CONTROLLER);
         self.merge(service, manager, patch).await
     }

@@ -2,7 +2,7 @@
 //! far as the token may read them. A target is the instances of a service in one datacenter, and
 //! its share is the part of the lookups that it gets.
 //!
-//! Monitoring cannot be told from other callers. So without `?passing`, the failed instances of the requested target follow at the
+//! A server cannot distinguish monitoring from other callers. So without `?passing`, the failed instances of the requested target follow at the
 //! end, also if other targets answer.
 
 use std::{borrow::Cow, net::IpAddr, sync::atomic::Ordering};

@@ -44,7 +44,7 @@ pub struct InstanceFilter {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TargetSize {
     pub instances: u64,
-    /// The sum of the weights of that many instances. Decisions only need it while no instance is registered.
+    /// The sum of the weights of that many instances, from the last time that none of them was missing in the catalog.
     pub weight: u64,
     /// The failed instances that the target has done without, because it had enough healthy ones.
     pub spare: u64,

@@ -88,19 +88,33 @@ pub(crate) fn missing(size: TargetSize, count: InstanceCount) -> u64 {
 
 /// Returns the weights of a [`present`] size.
 ///
-/// Example: the size is 5. One instance of weight 4 is healthy, two of weight 1 have failed, and two are gone. Then 4 + 2 = 6 is
-/// counted, and the two others have the mean weight of 2, so 10 is normal.
+/// Example: the size is 5, with a weight of 20. One instance of weight 4 is healthy, two of weight 1 have failed, and two are
+/// gone. Then 4 + 2 = 6 is counted, and 20 is normal.
 pub(crate) fn weighted(size: TargetSize, count: InstanceCount) -> WeightedSize {
     let failed = failed(size, count);
-    let failed_weight = count.total_weight - count.healthy_weight - count.starting_weight;
-    let counted = count.healthy_weight + failed * failed_weight / count.failed().max(1) as u64;
+    let counted = weight_with_failed(count, failed);
     let gone = missing(size, count) - failed;
-    WeightedSize { normal: counted + gone * size.weight / size.instances.max(1), counted }
+    WeightedSize {
+        normal: if gone == 0 { counted } else { size.weight.max(counted + gone) },
+        counted,
+    }
+}
+
+/// Returns the weight of the healthy instances and of `failed` others.
+fn weight_with_failed(count: InstanceCount, failed: u64) -> u64 {
+    let failed_weight = count.total_weight - count.healthy_weight - count.starting_weight;
+    count.healthy_weight + failed * failed_weight / count.failed().max(1) as u64
 }
 
 fn resized(size: TargetSize, instances: u64, count: InstanceCount) -> TargetSize {
-    let weight = (instances * count.total_weight).checked_div(count.total as u64);
-    let weight = weight.unwrap_or(instances * size.weight / size.instances.max(1));
+    // The remaining instances say nothing about the weights of the ones that are gone.
+    let failed = (count.failed() as u64).saturating_sub(size.spare);
+    let counted = count.healthy as u64 + failed;
+    let weight = if counted >= instances || size.weight == 0 {
+        instances * weight_with_failed(count, failed) / counted.max(1)
+    } else {
+        instances * size.weight / size.instances.max(1)
+    };
     let removed = if instances == size.instances { size.removed } else { 0 };
     TargetSize { instances, weight, removed, ..size }
 }

@@ -123,8 +123,15 @@ fn failures_count_while_an_emptied_target_grows_back() {
 #[test]
 fn instances_count_by_their_present_weights() {
     let size = TargetSize { instances: 5, weight: 500, ..TargetSize::default() };
-    let count = InstanceCount { healthy_weight: 4, total_weight: 6, ..count(1, 2, 0) };
-    assert_eq!(weighted(present(size, count), count), WeightedSize { normal: 10, counted: 6 });
+    let count = InstanceCount { healthy_weight: 4, total_weight: 8, ..count(1, 4, 0) };
+    assert_eq!(weighted(present(size, count), count), WeightedSize { normal: 8, counted: 8 });
+}
+
+#[test]
+fn deregistered_instances_count_by_the_weights_that_they_had() {
+    let size = TargetSize { instances: 3, weight: 12, ..TargetSize::default() };
+    let small = count(2, 0, 0);
+    assert_eq!(weighted(present(size, small), small), WeightedSize { normal: 12, counted: 2 });
 }
 
 #[test]

@@ -28,7 +28,7 @@ mod fixture;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
+use std::{borrow::Cow, convert::Infallible};
 
 pub use error::FilterError;
 pub use evaluate::{FilterRecord, IdentityView};
@@ -59,6 +59,22 @@ const STATES_LEN_MAX: usize = 512 * 1024;
 /// the threads that serve requests.
 pub fn has_patterns(text: &str) -> bool {
     text.contains("matches")
+}
+
+/// Returns a filter without the terms that test the status of checks. The rest selects the same instances whether they
+/// work or fail. An invalid filter stays as it is.
+///
+/// Example: `Service.Meta.version == 2 and Checks.Status != passing` becomes `Service.Meta.version == 2`.
+pub fn without_check_status(text: &str) -> Cow<'_, str> {
+    // Most filters do not have to be parsed.
+    let terms = text.contains("Status").then(|| parse::parse_terms(text));
+    let Some(Ok(terms)) = terms else { return text.into() };
+
+    let reject_status = &mut |test: &Match| {
+        if test.selector.0 == ["Checks", "Status"] { Err(()) } else { Ok(()) }
+    };
+    let kept = terms.iter().filter(|(_, term)| term.compile(reject_status).is_ok());
+    Vec::from_iter(kept.map(|(written, _)| *written)).join(" and ").into()
 }
 
 /// A compiled filter.

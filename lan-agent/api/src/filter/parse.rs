@@ -38,6 +38,26 @@ pub fn parse(text: &str) -> Result<Expression, FilterError> {
     }
 }
 
+/// Splits a valid expression at each `and` on its top level. Returns the terms with their texts.
+pub(super) fn parse_terms(text: &str) -> Result<Vec<(&str, Expression)>, FilterError> {
+    let whole = parse(text)?;
+    if !matches!(whole, Expression::All(_)) {
+        return Ok(vec![(text, whole)]);
+    }
+
+    let mut parser = FilterParser { text, position: 0 };
+    parser.skip_spaces();
+    let mut terms = Vec::new();
+    loop {
+        let start = parser.position;
+        let term = parser.unary(0)?;
+        terms.push((&text[start..parser.position], term));
+        if !parser.between_spaces("and") {
+            return Ok(terms);
+        }
+    }
+}
+
 struct FilterParser<'a> {
     text: &'a str,
     position: usize,

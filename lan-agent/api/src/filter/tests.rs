@@ -8,7 +8,7 @@ use crate::catalog::{
     ServiceProxy, Text, Weights,
 };
 
-use super::{Filter, FilterRecord, FilterSchema};
+use super::{Filter, FilterRecord, FilterSchema, without_check_status};
 
 /// An instance with its node and checks.
 #[derive(Debug)]
@@ -170,4 +170,20 @@ fn record_without_the_field_does_not_match() {
     assert!(!filter.matches(&row().service));
     let filter = Filter::compile("Node == n1", FilterSchema::Checks).unwrap();
     assert!(!filter.matches(&row().service));
+}
+
+#[test]
+fn terms_with_the_status_of_checks_can_be_left_out() {
+    for (text, rest) in [
+        ("Checks.Status != passing", ""),
+        (
+            " a in Service.Tags and not (critical in Checks.Status) and b == `c and d`",
+            "a in Service.Tags and b == `c and d`",
+        ),
+        ("Service.Port == 1 or Checks[\"Status\"] == critical", ""),
+        ("Service.Meta.Status == live", "Service.Meta.Status == live"),
+        ("Checks.Status ==", "Checks.Status =="),
+    ] {
+        assert_eq!(without_check_status(text), rest);
+    }
 }

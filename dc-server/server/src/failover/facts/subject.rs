@@ -9,6 +9,7 @@ use api::{
     },
     config_entry::SERVICE_RESOLVER,
     drill::TEST_SERVICE,
+    filter::without_check_status,
     gateway_mode::GatewayMode,
     prepared_query::QuerySpec,
     rpc::RpcError,
@@ -87,11 +88,14 @@ impl FailoverSubject {
             &lookup.selection;
         match &lookup.subject {
             LookupSubject::Health { service, passing } if !no_failover => {
-                let is_filtered = !(tags.is_empty() && node_meta.is_empty() && filter.is_empty());
+                // Monitoring asks for the instances that fail. That is no set of instances that could need a failover.
+                let expression = without_check_status(filter);
+                let is_filtered =
+                    !(tags.is_empty() && node_meta.is_empty() && expression.is_empty());
                 let filter = is_filtered.then(|| {
                     let tags = tags.clone();
                     let node_meta = node_meta.clone();
-                    Box::new(InstanceFilter { tags, node_meta, expression: filter.clone() })
+                    Box::new(InstanceFilter { tags, node_meta, expression: (*expression).into() })
                 });
                 let name = fold(service);
                 let target = target.clone();
@@ -298,6 +302,15 @@ mod tests {
             PreparedQueryRun { name: "Web".into(), limit: 0, agent: "n1".into(), connect: false };
         assert_ne!(subject(LookupSubject::Query(run)), service("Web"));
         assert_eq!(service("Web"), service("wEB"));
+    }
+
+    #[test]
+    fn a_filter_for_failing_instances_is_decided_like_the_whole_service() {
+        let subject = LookupSubject::Health { service: "web".into(), passing: false };
+        let mut lookup = CatalogLookup::records(subject);
+        lookup.selection.filter = "Checks.Status != passing".into();
+        let subject = FailoverSubject::from_lookup(&lookup, &ReplicatedState::default());
+        assert_eq!(subject, Some(FailoverSubject::service(&"web".into())));
     }
 
     #[test]

@@ -167,8 +167,8 @@ impl<'a> PrimaryFollower<'a> {
             Some(is_foreign) if !joining::admit(server, primary, is_foreign).await? => {
                 return Err(ReplicationError::NotAccepted(server.explain_unaccepted()));
             }
-            // The follower of the ACL records decides for both tables.
-            None if push.changes() > 0
+            // The follower of the ACL records decides for both tables. A newer entry of the primary could replace a deny here.
+            None if (push.changes() > 0 || server.is_unaccepted())
                 && status.includes_acl()
                 && !joining::is_member(server, primary) =>
             {

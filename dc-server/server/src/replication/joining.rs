@@ -5,7 +5,7 @@
 //!                                                        an operator accepts the records, or dc1 has them already
 //! ```
 //!
-//! While the records are unaccepted, the datacenter sends none of them to others, and copies no ACL records: tables
+//! While the records are unaccepted, the datacenter sends none of them to others, and copies none: tables
 //! with a record in common are merged without asking. Its tokens keep working at home, where they can still change its
 //! records. They permit nothing in mirrors, and cannot change the federation (`context::access`).
 //!

@@ -40,8 +40,8 @@ async fn get_until(agent: &AgentProcess, path: &str, status: StatusCode, text: &
     .await;
 }
 
-/// Starts each datacenter as its own primary, writes intentions in dc2, and lets it join dc1.
-async fn join() -> Cluster {
+/// Starts each datacenter as its own primary, writes intentions in dc2, and lets it join dc1 after a write there.
+async fn join(command_in_dc1: &str) -> Cluster {
     let mut cluster =
         Cluster::plan(&["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 }));
     for (agent, (dc, secret)) in cluster.agents.iter_mut().zip([("dc1", MANAGEMENT), ("dc2", OWN)])
@@ -56,7 +56,7 @@ async fn join() -> Cluster {
 
     cluster.agents[1].configure(json!({ "primary_datacenter": "dc1" }));
     cluster.run(0).await;
-    run_until(&cluster.agents[0], MANAGEMENT, "kv put password secret", 0, "").await;
+    run_until(&cluster.agents[0], MANAGEMENT, command_in_dc1, 0, "").await;
     cluster.run(1).await;
     cluster
 }
@@ -87,7 +87,7 @@ async fn assert_only_valid_at_home(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_records_of_a_joining_datacenter_only_apply_at_home_until_they_are_accepted() {
-    let mut cluster = join().await;
+    let mut cluster = join("kv put password secret").await;
     assert_only_valid_at_home(&cluster).await;
 
     // Otherwise it would be left to chance whether the new dc1 learns that it was rebuilt.
@@ -118,7 +118,8 @@ async fn the_records_of_a_joining_datacenter_only_apply_at_home_until_they_are_a
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_joining_datacenter_changes_its_own_records_and_must_resolve_conflicts() {
-    let cluster = join().await;
+    // The entry of dc1 is newer, and must not replace the entry of dc2 before the acceptance.
+    let cluster = join("intention create -replace web db").await;
     let [dc1, dc2] = &cluster.agents[..] else { unreachable!() };
     get_until(dc2, "/v1/acl/replication", StatusCode::OK, ACCEPT).await;
     let anonymous = "/v1/acl/token/00000000-0000-0000-0000-000000000002";
@@ -128,7 +129,6 @@ async fn a_joining_datacenter_changes_its_own_records_and_must_resolve_conflicts
     };
     let accept = "operator accept -datacenter=dc2 joined-records";
 
-    run_until(dc1, MANAGEMENT, "intention create -replace web db", 0, "").await;
     run_until(dc2, OWN, "intention create -replace -deny web db", 0, "").await;
     run_until(dc2, OWN, "intention check web db", 1, "Denied").await;
     set_anonymous(json!([{ "Name": "global-management" }])).await;

@@ -1,7 +1,8 @@
 //! Removes instances from answers that this agent knows to have failed: those on nodes that have
 //! failed or left according to the LAN pool, and those of this node with critical checks.
 //!
-//! Applies only to lists of instances. Lists of nodes and checks stay unchanged.
+//! Applies only to lists of instances. Lists of nodes and checks stay unchanged. Monitoring must keep seeing failed instances, so
+//! a health lookup over HTTP without `?passing` gets them after the others, with a critical check.
 //!
 //! If a link fails repeatedly, each side marks the other as failed. DNS would then have no instance left,
 //! so this node counts as alive whenever others are removed.
@@ -10,19 +11,22 @@ use std::collections::BTreeSet;
 
 use api::{
     catalog::{
-        AnswerFormat, CheckStatus, InstanceWithChecks, LookupSubject, PreparedQueryResult,
-        SERF_HEALTH, Text,
+        AnswerFormat, CatalogLookup, CheckStatus, InstanceWithChecks, LookupSubject,
+        PreparedQueryResult, SERF_HEALTH, Text,
     },
     rpc::Answer,
 };
 use bytes::Bytes;
 use imbl::OrdMap;
 use primitives::msgpack;
-use serde_json::Value;
+use serde_json::{Value, json};
 use topology::{MemberStatus, PoolMember};
 
 use super::{CachedRead, rows};
 use crate::local::state::NodeState;
+
+/// The ID of the check that marks a known failure in an answer. The catalog has no such check.
+const OBSERVED_FAILURE: &str = "causewayObservedFailure";
 
 /// Failed nodes and services known to this agent.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -74,11 +78,31 @@ pub fn prune_answer(answer: &Answer, read: &CachedRead, known_failures: &KnownFa
         return answer.clone();
     }
     let keep = &mut |node: &str, service: &str| !known_failures.contains(node, service);
-    let pruned = rows::retain(&answer.body, lookup, keep)
-        .map(|body| without_own_serf_health(&body, &known_failures.me).unwrap_or(body));
+    let Some(left) = rows::retain(&answer.body, lookup, keep) else { return answer.clone() };
 
-    let body = pruned.unwrap_or_else(|| answer.body.clone());
-    Answer { body, ..answer.clone() }
+    let body = if lists_failed_instances(lookup) {
+        let has_failed = &mut |node: &str, service: &str| known_failures.contains(node, service);
+        let failed = rows::retain(&answer.body, lookup, has_failed);
+        let failed = as_critical(failed.as_ref().unwrap_or(&answer.body));
+        failed.and_then(|failed| rows::concat([&left, &failed], AnswerFormat::Json))
+    } else {
+        without_own_serf_health(&left, &known_failures.me)
+    };
+    Answer { body: body.unwrap_or(left), ..answer.clone() }
+}
+
+/// Adds the instances that only this agent knows to have failed to the answer with their substitutes. The servers have added the
+/// other failed instances.
+pub fn add_observed_failures(standby: &mut Answer, pruned: &Answer, lookup: &CatalogLookup) {
+    if !lists_failed_instances(lookup) {
+        return;
+    }
+    let mut observed: Vec<Value> = serde_json::from_slice(&pruned.body).unwrap_or_default();
+    observed.retain(|row| has_check(row, "CheckID", OBSERVED_FAILURE));
+    let observed = Value::from(observed).to_string();
+    if let Some(body) = rows::concat([&standby.body, observed.as_bytes()], AnswerFormat::Json) {
+        standby.body = body;
+    }
 }
 
 /// Returns whether pruning has left no usable instance in an answer that a failover decision has chosen.
@@ -93,16 +117,9 @@ pub fn has_removed_all(answer: &Answer, pruned: &Answer, read: &CachedRead) -> b
     };
     let all_critical = match (&lookup.subject, lookup.format) {
         (_, AnswerFormat::Json) => {
-            let is_critical = |row: &Value| {
-                row["Checks"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .any(|check| check["Status"] == "critical")
-            };
             let body: Value = serde_json::from_slice(&pruned.body).unwrap_or_default();
             let rows = body.get("Nodes").unwrap_or(&body).as_array();
-            rows.map(|rows| rows.iter().all(is_critical))
+            rows.map(|rows| rows.iter().all(|row| has_check(row, "Status", "critical")))
         }
         (LookupSubject::Query(_), AnswerFormat::Records) => {
             let result = msgpack::decode::<PreparedQueryResult>(&pruned.body).ok();
@@ -114,6 +131,33 @@ pub fn has_removed_all(answer: &Answer, pruned: &Answer, read: &CachedRead) -> b
         }
     };
     all_critical == Some(true)
+}
+
+fn lists_failed_instances(lookup: &CatalogLookup) -> bool {
+    matches!(lookup.subject, LookupSubject::Health { passing: false, .. })
+        && lookup.format == AnswerFormat::Json
+}
+
+fn has_check(row: &Value, field: &str, value: &str) -> bool {
+    row["Checks"].as_array().into_iter().flatten().any(|check| check[field] == value)
+}
+
+/// Gives each instance in a JSON list a critical check, unless it has one.
+fn as_critical(body: &[u8]) -> Option<Vec<u8>> {
+    let mut rows: Vec<Value> = serde_json::from_slice(body).ok()?;
+    for row in rows.iter_mut().filter(|row| !has_check(row, "Status", "critical")) {
+        let check = json!({
+            "Node": row["Node"]["Node"],
+            "CheckID": OBSERVED_FAILURE,
+            "Name": "Failure observed by the agent",
+            "Status": "critical",
+            "Output": "The node or a check has failed, and no leader has recorded that yet",
+            "ServiceID": row["Service"]["ID"],
+            "ServiceName": row["Service"]["Service"],
+        });
+        row.get_mut("Checks")?.as_array_mut()?.push(check);
+    }
+    serde_json::to_vec(&rows).ok()
 }
 
 /// Returns `None` unless the body is a list of records, as DNS uses it.
@@ -129,7 +173,7 @@ fn without_own_serf_health(body: &[u8], me: &str) -> Option<Bytes> {
 mod tests {
     use std::sync::Arc;
 
-    use api::catalog::{CatalogLookup, CatalogNode, HealthCheck};
+    use api::catalog::{CatalogNode, HealthCheck};
 
     use super::*;
 

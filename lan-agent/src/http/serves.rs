@@ -27,7 +27,10 @@ use super::{
     lookup::{CachePolicy, MISSING_SERVICE, selection},
     reply::{ApiReply, ApiResult},
 };
-use crate::agent::lookup::{LookupAnswer, LookupRequest, is_unavailable};
+use crate::{
+    agent::lookup::{LookupAnswer, LookupRequest, is_unavailable},
+    cache::CacheKey,
+};
 
 /// How long a check waits if the cache has no answer. Load balancers usually give up after two seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,14 +60,28 @@ pub(super) async fn answer(cx: RequestContext) -> ApiResult {
     }
     let threshold = cx.query.get("threshold").map(parse_threshold).transpose()?;
     let subject = LookupSubject::Health { service: service.clone(), passing: true };
-    let lookup =
-        CatalogLookup { subject, selection: selection(&cx), format: AnswerFormat::Records };
+    let lookup = CatalogLookup {
+        subject: subject.clone(),
+        selection: selection(&cx),
+        format: AnswerFormat::Records,
+    };
     let request = cx.lookup_request(lookup, CachePolicy::IfRequested)?;
     let token = request.key.token.clone();
+    let whole_service = CatalogLookup::records(subject).into();
+    let whole_service = CacheKey { lookup: whole_service, ..request.key.clone() };
     let is_consistent = request.consistency == Consistency::Consistent;
     let own_percent = async || {
         let authorizer = cx.agent.known_authorizer(&token).await.ok()?;
-        own_percent(&cx, &service).filter(|_| authorizer.may_read(Resource::Service, &service))
+        let percent = own_percent(&cx, &service)?;
+        // A tag without an answer of its own must not skip a manual return or a hold-down of its service.
+        let cached = cx.agent.cache.get(&whole_service).and_then(|entry| entry.answer());
+        let has_moved =
+            cached.is_some_and(|answer| matches!(local_percent(&answer, home), Ok(Some(0))));
+        authorizer.may_read(Resource::Service, &service).then_some(if has_moved {
+            0
+        } else {
+            percent
+        })
     };
 
     let (percent, is_filtered) = match look_up(&cx, request).await {

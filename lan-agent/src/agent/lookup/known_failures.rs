@@ -83,6 +83,9 @@ pub(super) async fn look_up_standby(
     let (PrunedAnswer::Usable(mut standby) | PrunedAnswer::AllFailed(mut standby)) =
         remove(agent, &request.key, read);
 
+    if let CachedRead::Catalog(lookup) = &request.key.lookup {
+        prune::add_observed_failures(&mut standby.answer, &failed.answer, lookup);
+    }
     // The client's next blocking query repeats the original lookup, so it needs the index of that lookup.
     standby.answer.meta.index = failed.answer.meta.index;
     Ok(standby)

@@ -241,7 +241,7 @@ impl LookupFixture {
 }
 
 fn lookup_request(service: &str) -> LookupRequest {
-    let subject = LookupSubject::Health { service: service.into(), passing: false };
+    let subject = LookupSubject::Health { service: service.into(), passing: true };
     let lookup =
         CatalogLookup { subject, selection: Selection::default(), format: AnswerFormat::Json };
     LookupRequest {

@@ -1,8 +1,14 @@
 //! The services and checks of the local node: registration, health, and invalid requests.
 
-use api::rpc::AnswerMeta;
+use std::sync::Arc;
+
+use api::{
+    catalog::{CatalogLookup, InstanceWithChecks, LookupSubject},
+    rpc::AnswerMeta,
+};
 
 use super::fake::{FakeRpcClient, HttpFixture, found};
+use crate::cache::CacheKey;
 
 fn start() -> HttpFixture {
     HttpFixture::start(FakeRpcClient::answering(found(AnswerMeta::default(), "true")))
@@ -163,6 +169,21 @@ async fn without_any_data_the_health_url_follows_the_own_instances() {
     for end in ["db", "web?tag=b", "web?consistent"] {
         assert_eq!(status(end).await, 500, "{end}");
     }
+
+    let dc = Some(topology::Datacenter::new("remote").unwrap());
+    let remote = InstanceWithChecks {
+        node: Arc::default(),
+        service: Arc::default(),
+        checks: Vec::new(),
+        dc,
+    };
+    let moved = api::rpc::Answer::plain(primitives::msgpack::encode(&[remote]).unwrap());
+    let lookup =
+        CatalogLookup::records(LookupSubject::Health { service: "web".into(), passing: true });
+    let key = CacheKey { dc: None, token: Default::default(), lookup: lookup.into() };
+    let cache = &rig.cache;
+    cache.update(&cache.get_or_insert(&key, 0), &moved, 0);
+    assert_eq!(status("web?tag=a").await, 503);
 }
 
 #[tokio::test]

@@ -165,6 +165,7 @@ impl RpcClient for FakeRpcClient {
 pub(in crate::http) struct HttpFixture {
     pub(in crate::http) addr: SocketAddr,
     pub(in crate::http) fake: Arc<FakeRpcClient>,
+    pub(in crate::http) cache: crate::cache::Cache,
     pub(in crate::http) client: TestHttpClient,
     pub(in crate::http) stop: CancellationToken,
     pub(in crate::http) server: JoinHandle<()>,
@@ -209,6 +210,7 @@ impl HttpFixture {
             fixture::agent(fake.clone(), change_agent);
         let mut config = http::Config::new(vec!["127.0.0.1:0".parse().unwrap()]);
         change(&mut config);
+        let cache = agent.cache.clone();
         let (places, run) = http::bind(config, agent).unwrap();
         let server = tokio::spawn(run);
         let addr = match places[0] {
@@ -216,7 +218,7 @@ impl HttpFixture {
             BoundAddress::Unix(_) => "127.0.0.1:0".parse().unwrap(),
         };
         let client = TestHttpClient::http1(addr);
-        Self { addr, fake, client, stop, server, pool, commands }
+        Self { addr, fake, cache, client, stop, server, pool, commands }
     }
 }
 

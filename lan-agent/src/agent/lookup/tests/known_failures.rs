@@ -147,6 +147,35 @@ async fn a_lookup_fails_if_its_instances_have_failed_and_their_substitutes_are_n
     assert!(matches!(rig.look_up(stale("web")).await, Err(RpcError::Disconnected(_))));
 }
 
+#[tokio::test(start_paused = true)]
+async fn monitoring_gets_known_failures_as_critical_instances_after_the_others() {
+    let body = |nodes: &[&str]| {
+        let row = |node| serde_json::json!({ "Node": { "Node": node }, "Service": { "ID": "web" }, "Checks": [] });
+        serde_json::Value::from_iter(nodes.iter().map(row)).to_string()
+    };
+    let mut request = stale("web");
+    let CachedRead::Catalog(lookup) = &mut request.key.lookup else { panic!("no lookup") };
+    lookup.subject = LookupSubject::Health { service: "web".into(), passing: false };
+    let rig = LookupFixture::start();
+    rig.servers.disconnect();
+    rig.servers
+        .behavior
+        .send_replace(ServerBehavior::Fallback(body(&["n2", "n3"]), body(&["far"])));
+    let states = async |failed: &[&str]| {
+        rig.members(&Vec::from_iter(failed.iter().map(|node| (*node, MemberStatus::Failed))));
+        sleep(SECOND).await;
+        let rows: Vec<serde_json::Value> =
+            serde_json::from_str(&rig.get(request.clone()).await.0).unwrap();
+        let state = |row: &serde_json::Value| {
+            format!("{} {}", row["Node"]["Node"], row["Checks"][0]["Status"])
+        };
+        Vec::from_iter(rows.iter().map(state)).join(", ").replace('"', "")
+    };
+
+    assert_eq!(states(&["n2"]).await, "n3 null, n2 critical");
+    assert_eq!(states(&["n2", "n3"]).await, "far null, n2 critical, n3 critical");
+}
+
 #[test]
 fn records_are_pruned_like_json() {
     let node = |name: &str| CatalogNode { name: name.into(), ..CatalogNode::default() };

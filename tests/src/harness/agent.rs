@@ -35,6 +35,7 @@ const ISOLATION: [(&str, &str); 9] = [
 pub struct Usage {
     /// Open file descriptors.
     pub files: usize,
+    /// Without the threads of tokio, which starts as many as there are simultaneous accesses to the disk.
     pub threads: usize,
     pub resident_kib: usize,
 }
@@ -211,9 +212,13 @@ impl AgentProcess {
             let line = status.lines().find_map(|line| line.strip_prefix(name));
             line.and_then(|line| line.split_whitespace().next()?.parse().ok())
         };
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the agent is running");
+        let names = threads
+            .flatten()
+            .filter_map(|thread| fs::read_to_string(thread.path().join("comm")).ok());
         Usage {
             files: fs::read_dir(format!("/proc/{pid}/fd")).expect("the agent is running").count(),
-            threads: field("Threads:").expect("missing field in /proc"),
+            threads: names.filter(|name| !name.starts_with("tokio")).count(),
             resident_kib: field("VmRSS:").expect("missing field in /proc"),
         }
     }

@@ -126,7 +126,7 @@ async fn check_no_leaks(cluster: &Cluster, before: &[Usage]) {
     for (agent, (before, after)) in cluster.agents.iter().zip(before.iter().zip(usage(cluster))) {
         let grown = after.resident_kib.saturating_sub(before.resident_kib);
         assert!(grown < GROWTH_MAX_KIB, "{}: {before:?}, then {after:?}", agent.name);
-        assert!(after.threads <= before.threads + 1, "{}: {before:?}, then {after:?}", agent.name);
+        assert!(after.threads <= before.threads, "{}: {before:?}, then {after:?}", agent.name);
     }
 }
 

@@ -116,7 +116,7 @@ def run_drill(args, plan, drill, nth):
         return name, f"timed out after {DRILL_TIMEOUT} s"
     if not (directory / drill / "report.json").exists():
         print(result.stderr[-1000:], file=sys.stderr)
-    return name, ["passed", "FAILED"][result.returncode != 0]
+    return name, {0: "passed", 3: "inconclusive"}.get(result.returncode, "FAILED")
 
 
 def table(reports, drills):

@@ -1,62 +1,195 @@
 //! Drills of a user's own application: how long is it away when a datacenter fails, and which records are lost?
 //!
 //! ```text
-//!   drill file ──▶ steps ──▶ runner ──▶ summary ──▶ crate::report
-//!        │                    │  ▲        outage, records, evidence
-//!        ▼                    ▼  │
-//!      probe               target  prober, lister, observer ──▶ origin ──▶ request
-//!                     compose, programs                            └─▶ companion (in the network of a container)
+//!   probes work ─▶ steps of the runner ─▶ lookups return ─▶ reconcile ─▶ probes stop ─▶ list ─▶ summary
 //! ```
 //!
-//! The application already runs, in a Compose project or on machines of the user. The drill injects faults into a
-//! [`target`], and judges by the user's [`probe`]s. It only reads from Causeway, except to drain, and also works
-//! without it.
+//! The application already runs, in a Compose project or on machines of the user. The drill judges it by the user's [`probe`]s.
+//! It only reads from Causeway, except to drain, and also works without it.
 //!
-//! However a drill ends, its faults are cleared. After a crash, [`compose`] finds them in its journal.
+//! However a drill ends, its faults are cleared.
 
-mod agent;
-pub mod companion;
-pub mod compose;
-mod down_addresses;
-pub mod evidence;
+mod hold;
 mod lister;
-mod observer;
-mod origin;
+mod lookups;
 mod outage;
 pub mod probe;
+mod probe_changes;
 mod prober;
-pub mod programs;
 mod records;
-mod request;
-pub mod runner;
 pub mod steps;
 pub mod summary;
-pub mod target;
+mod warm_up;
 
-use std::io;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-/// Why the drill of an application cannot run. Each text says what to do.
-#[derive(Debug, thiserror::Error)]
-pub enum ApplicationError {
-    /// A command of Docker failed.
-    #[error(transparent)]
-    Docker(#[from] io::Error),
-    /// The Compose project cannot be found, or is not suitable.
-    #[error("{0}")]
-    Project(String),
-    #[error("cannot ask the agent {agent}: {reason}")]
-    Agent { agent: String, reason: String },
-    #[error("cannot inject {fault}: {reason}")]
-    Inject { fault: String, reason: String },
-    #[error("cannot clear {fault}: {reason}")]
-    Clear { fault: String, reason: String },
-    /// A fault has ended too early, so the probes say nothing about it.
-    #[error("the drill has no result: {0}")]
-    FaultEnded(String),
-    #[error(
-        "the probe {probe} fails before the first fault: {reason}. Repair the application, or correct the probe or its timeout"
-    )]
-    Probe { probe: String, reason: String },
-    #[error("interrupted")]
-    Interrupted,
+use futures::future::join_all;
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
+use tokio_util::sync::CancellationToken;
+use topology::Datacenter;
+
+use self::{
+    lookups::LookupObserver,
+    prober::{PlacedProbe, Prober},
+    records::{LIST_DELAY, Listing},
+    steps::ApplicationDrill,
+    summary::{ApplicationHistory, ProbeHistory},
+};
+use crate::{
+    drill::{DrillError, history::DrillHistory, script::ExpectedState},
+    runner::{DrillClients, RunContext, Runner, terminal::Terminal},
+    target::{
+        FaultTarget,
+        application::{ApplicationLayout, ApplicationTarget},
+    },
+};
+
+/// How long the observers get for their next answers.
+const OBSERVE_MIN: Duration = Duration::from_secs(2);
+
+/// The running probes of a drill.
+struct Probes<'a> {
+    drill: &'a ApplicationDrill,
+    /// As it was before the first fault.
+    layout: ApplicationLayout,
+    probers: Vec<Arc<Prober>>,
+    /// For each prober, the listings during faults.
+    listings: Vec<Vec<Listing>>,
+    tasks: JoinSet<()>,
+    stop: CancellationToken,
+    lookups: LookupObserver,
+    notes: Vec<String>,
+}
+
+/// Runs a drill, and clears its faults however it ends. `random` selects the numbers of the records.
+pub async fn run(
+    drill: &ApplicationDrill,
+    target: &mut impl ApplicationTarget,
+    context: &RunContext<'_>,
+    random: u64,
+) -> Result<ApplicationHistory, DrillError> {
+    let terminal = Terminal::new(context.progress, Instant::now());
+    terminal.report("preparing the faults and the probes");
+    context.load.add_containers(target.container_ids());
+    let origins = Vec::from_iter(drill.probes.iter().flat_map(PlacedProbe::network_origins));
+    target.prepare(&Vec::from_iter(drill.script.faults()), &origins).await?;
+
+    let probes = Probes::new(drill, target.layout().clone(), terminal.start);
+    let probers = probes.probers.clone();
+    let mut runner = Runner::new(&drill.script, target, probes, &terminal, context);
+    runner.history.datacenters = runner.clients.layout.datacenters.clone();
+    runner.history.skipped_steps = drill.untested_steps.clone();
+    let phases = async {
+        runner.warm_up(random).await?;
+        runner.run_steps().await?;
+        runner.await_return().await?;
+        runner.await_reconciliation().await?;
+        runner.confirm_recovery().await
+    };
+    let result = tokio::select! {
+        biased;
+        result = phases => result,
+        never = probe_changes::follow(&terminal, &probers) => match never {},
+    };
+    match result {
+        Ok(()) => Ok(runner.finish().await),
+        Err(error) => Err(runner.abort(error).await),
+    }
+}
+
+impl<T: ApplicationTarget> Runner<'_, T, Probes<'_>> {
+    async fn finish(mut self) -> ApplicationHistory {
+        self.clients.stop.cancel();
+        std::mem::take(&mut self.clients.tasks).join_all().await;
+        self.history.lookups = self.clients.lookups.stop().await;
+        self.stop_observing().await;
+
+        let Probes { drill, probers, listings, mut notes, .. } = self.clients;
+        notes.extend(self.target.finished_jobs().iter().map(|name| {
+            format!(
+                "{name} has exited with code 0, so the drill took it for a job that has finished."
+            )
+        }));
+        if probers.iter().any(|prober| prober.probe.data.is_some()) {
+            self.terminal.report("listing the records");
+            sleep(LIST_DELAY).await;
+        }
+        let probes = probers.iter().zip(listings).map(async |(prober, during)| ProbeHistory {
+            probe: prober.probe.clone(),
+            definition: prober.definition.clone(),
+            attempts: prober.attempts_since(self.history.measured_from),
+            during,
+            last: match &prober.lister {
+                Some(lister) => lister.list_last().await,
+                None => Vec::new(),
+            },
+        });
+        let evidence =
+            self.cleared.into_iter().filter_map(|(index, fault)| Some((index, fault.evidence?)));
+        ApplicationHistory {
+            probes: join_all(probes).await,
+            causeway: self.history,
+            evidence: evidence.collect(),
+            events: self.events,
+            warnings: drill.warnings.clone(),
+            notes,
+        }
+    }
+}
+
+impl<'a> Probes<'a> {
+    fn new(drill: &'a ApplicationDrill, layout: ApplicationLayout, start: Instant) -> Self {
+        let prober = |placed: &PlacedProbe| {
+            Arc::new(Prober::new(placed.clone(), layout.down_addresses.clone(), start))
+        };
+        let left_out = drill.optional_steps.iter().map(|line| format!("Left out: {line}"));
+        Self {
+            drill,
+            probers: drill.probes.iter().map(prober).collect(),
+            listings: vec![Vec::new(); drill.probes.len()],
+            tasks: JoinSet::new(),
+            stop: CancellationToken::new(),
+            lookups: LookupObserver::default(),
+            notes: layout.notes.iter().cloned().chain(left_out).collect(),
+            layout,
+        }
+    }
+}
+
+impl DrillClients for Probes<'_> {
+    const IS_APPLICATION: bool = true;
+
+    fn status(&self) -> String {
+        let failing = self.probers.iter().filter(|prober| prober.is_failing());
+        failing.map(|prober| format!("  [{} fails]", prober.probe.name)).collect()
+    }
+
+    fn services(&self) -> &BTreeMap<Arc<str>, Vec<Datacenter>> {
+        &self.lookups.services
+    }
+
+    async fn hold(runner: &mut Runner<'_, impl FaultTarget, Self>) -> Result<(), DrillError> {
+        runner.hold_faults().await
+    }
+
+    async fn check(&mut self, _: &ExpectedState, _: &DrillHistory) -> Result<Duration, String> {
+        unreachable!("expectations that need the built-in clients have been left out")
+    }
+
+    /// The probes must stay calm after the containers are back, because traffic only returns then.
+    async fn check_recovered(
+        &self,
+        settled_at: Duration,
+        _: &DrillHistory,
+    ) -> Result<Duration, String> {
+        self.probers.iter().try_fold(settled_at, |latest, prober| {
+            match prober.calm_since(settled_at) {
+                Some(since) => Ok(latest.max(since)),
+                None => Err(format!("{} has not worked long enough", prober.probe.name)),
+            }
+        })
+    }
 }

@@ -41,7 +41,7 @@ use self::{
     subnet::{HOSTS_MAX, Subnet},
 };
 use crate::processes::{
-    LocalFederation, RelayScope,
+    LocalFederation,
     config::{self, NodeCredentials, NodeTlsFiles},
     containers::ComposeProject,
     credentials::{
@@ -49,7 +49,6 @@ use crate::processes::{
     },
     error::ProcessesError,
     layout::{FederationLayout, NodeLayout, WAN_PORT},
-    links::NodeLinks,
     proxies::ProxyRole,
     run_dir::RunDir,
     services,
@@ -89,9 +88,6 @@ pub struct RenderSettings {
     pub base: Option<String>,
     pub subnet: Subnet,
     pub audience: Audience,
-    /// Which packets pass through a relay on this machine ([`subnet::relay_address`]): none, or
-    /// those of the WAN.
-    pub relayed: RelayScope,
     /// Start of the certificates' validity.
     pub now: OffsetDateTime,
 }
@@ -127,8 +123,7 @@ pub struct RenderedPlan {
 }
 
 pub fn render(settings: &RenderSettings) -> Result<RenderedPlan, RenderError> {
-    let RenderSettings { plan, plan_text, dir, binary, base, subnet, audience, relayed, now } =
-        settings;
+    let RenderSettings { plan, plan_text, dir, binary, base, subnet, audience, now } = settings;
     let envoy_image = || format!("envoyproxy/envoy:v{}", ENVOY_VERSIONS[0]);
     let base =
         base.clone().or_else(|| (plan.mesh.program == ProxyProgram::Envoy).then(envoy_image));
@@ -143,18 +138,12 @@ pub fn render(settings: &RenderSettings) -> Result<RenderedPlan, RenderError> {
     let layout = create_layout(plan, *subnet, dir)?;
     let issuer = CertificateIssuer::create(&dir.join("authority"), *now)?;
     let gossip_key = new_gossip_key();
-    let known = match relayed {
-        RelayScope::Off => layout.clone(),
-        RelayScope::Wan | RelayScope::All => {
-            layout.with_addresses(|ip, wan| (ip, subnet::relay_address(wan)))
-        }
-    };
-    for node in &known.nodes {
+    for node in &layout.nodes {
         issuer.issue(node)?;
-        write_config(&node.dir, &configuration(node, &known, &gossip_key))?;
+        write_config(&node.dir, &configuration(node, &layout, &gossip_key))?;
     }
     for gateway in &layout.gateways {
-        let mut config = config::render_gateway(gateway, &known);
+        let mut config = config::render_gateway(gateway, &layout);
         config["bind"] = json!(format!("0.0.0.0:{WAN_PORT}"));
         write_config(&gateway.dir, &config)?;
     }
@@ -225,13 +214,11 @@ fn configuration(node: &NodeLayout, layout: &FederationLayout, gossip_key: &str)
 }
 
 /// Renders a plan into a temporary directory and starts its containers. They
-/// are not ready yet. `number` selects the subnet and should be unique on this machine. The link
-/// quality of the plan applies to packets in `relayed`.
+/// are not ready yet. `number` selects the subnet and should be unique on this machine.
 pub async fn start(
     plan: TopologyPlan,
     binary: PathBuf,
     number: u32,
-    relayed: RelayScope,
     now: OffsetDateTime,
 ) -> Result<LocalFederation, RenderError> {
     let run = RunDir::create(None, &std::env::temp_dir(), now)?;
@@ -247,18 +234,12 @@ pub async fn start(
         base: None,
         subnet,
         audience,
-        relayed,
         now,
     };
     let RenderedPlan { layout, issuer } = render(&settings)?;
     let name = run.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
     let project = ComposeProject::create(&name, &layout, &dir).await?;
-    if relayed != RelayScope::Off {
-        project.route_wan_to_relay(&subnet.wan(), &subnet.relay_network()).await?;
-    }
-    let on_wan = layout.with_addresses(|_, wan| (wan, subnet::relay_address(wan)));
-    let links = NodeLinks::start(&on_wan, relayed, planned_links)?;
-    Ok(LocalFederation::start_in_containers(layout, issuer, project, links, run)?)
+    Ok(LocalFederation::start_in_containers(layout, issuer, project, planned_links, run)?)
 }
 
 #[cfg(test)]

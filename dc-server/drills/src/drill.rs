@@ -1,10 +1,9 @@
-//! Drills: run a federation under load, inject faults, and check the recovery against limits.
+//! What all drills share: their files, the history of a run, and its evaluation. Also the built-in clients.
 //!
 //! ```text
-//!   script ──▶ runner ──▶ history ──▶ summary ──▶ crate::report
-//!               │  ▲                   audit, limits
-//!               ▼  │ live_status
-//! federation ◀─ faults      workload, observe: what clients and servers see
+//!   script ──▶ crate::runner ──▶ history ──▶ summary ──▶ crate::report
+//!                   ▲                         audit, limits, machine_load
+//!                workload
 //! ```
 //!
 //! A drill is one file ([`script`]). Only the responses that clients received are evaluated. They
@@ -14,7 +13,6 @@
 pub mod audit;
 pub mod blast_radius;
 pub mod config_entries;
-pub mod external;
 pub mod final_state;
 pub(crate) mod forecast;
 pub mod history;
@@ -22,11 +20,11 @@ pub mod inventory;
 pub mod limits;
 pub mod linearizable;
 pub mod live_status;
-mod log_filler;
+pub(crate) mod log_filler;
+pub mod machine_load;
 pub mod observe;
 pub mod order_search;
 pub mod random;
-pub mod runner;
 pub mod script;
 pub mod summary;
 pub mod workload;
@@ -34,13 +32,13 @@ pub mod workload;
 #[cfg(test)]
 pub(crate) mod sample;
 
-use std::net::SocketAddr;
+use std::{io, net::SocketAddr};
 
 use topology::Datacenter;
 
 use crate::processes::error::ProcessesError;
 
-/// Why a drill cannot run.
+/// Why a drill cannot run. Each text says what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum DrillError {
     /// An agent of an external federation sent an unexpected response.
@@ -62,4 +60,56 @@ pub enum DrillError {
     ConfigEntries { reason: String },
     #[error(transparent)]
     Processes(#[from] ProcessesError),
+    /// A command of Docker failed.
+    #[error(transparent)]
+    Docker(#[from] io::Error),
+    /// The Compose project cannot be found, or is not suitable.
+    #[error("{0}")]
+    Project(String),
+    #[error("cannot ask the agent {agent}: {reason}")]
+    Agent { agent: String, reason: String },
+    #[error("cannot inject {fault}: {reason}")]
+    Inject { fault: String, reason: String },
+    #[error("cannot clear {fault}: {reason}")]
+    Clear { fault: String, reason: String },
+    /// A fault has ended too early, so the probes say nothing about it.
+    #[error("the drill has no result: {0}")]
+    FaultEnded(String),
+    #[error(transparent)]
+    Probe(#[from] ProbeFailure),
+    #[error("no fault was injected, because the federation does not work: {0}. Repair it first")]
+    NotWorking(String),
+    #[error("interrupted")]
+    Interrupted,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the probe {probe} fails before the first fault: {reason}. Repair the application, or correct the probe or its timeout"
+)]
+pub struct ProbeFailure {
+    pub(crate) probe: String,
+    pub(crate) reason: String,
+    pub(crate) is_timeout: bool,
+}
+
+impl DrillError {
+    /// Tells whether a machine that is too busy can cause this error.
+    pub fn may_be_timeout(&self) -> bool {
+        use ProcessesError::{Drain, Maintenance, MeshRoot, NotReady, Reload, Responses};
+        matches!(
+            self,
+            Self::ConfigEntries { .. }
+                | Self::Probe(ProbeFailure { is_timeout: true, .. })
+                | Self::NotWorking(_)
+                | Self::Processes(
+                    NotReady { .. }
+                        | Reload { .. }
+                        | MeshRoot { .. }
+                        | Maintenance { .. }
+                        | Responses { .. }
+                        | Drain { .. }
+                )
+        )
+    }
 }

@@ -1,18 +1,29 @@
 //! Fault injection: federations of real agents, drills that inject faults into them, and reports.
 //!
-//! [`processes`] runs the datacenters of a plan as local processes, [`compose`] as containers.
-//! [`drill`] injects the faults of a drill definition while clients read and write, and checks
-//! limits on the recovery. [`application`] does that to an application of the user, and judges by the
-//! user's probes. [`report`] writes the results as text, HTML, JSON and JUnit. [`map`] draws a plan.
+//! ```text
+//!   federation_drill   application   external     whose requests judge a drill: built-in clients, or the user's probes
+//!   runner                                        executes the steps of a drill file
+//!   target                                        injects faults: into a test federation, with Docker, or with the user's programs
+//!   drill                                         drill files, the built-in clients, the history and its limits
+//!   processes, compose                            run the datacenters of a plan
+//!   report                                        text, HTML, JSON and JUnit
+//! ```
+//!
+//! [`load_monitor`] notices other work on the machine, and [`map`] draws a plan.
 
 pub mod application;
 pub mod compose;
 pub mod demo_service;
 pub mod drill;
+pub mod external;
+pub mod federation_drill;
 pub mod http_client;
+pub mod load_monitor;
 pub mod map;
 pub mod processes;
 pub mod report;
+pub mod runner;
+pub mod target;
 
 /// The version of the program, which all crates share.
 const VERSION: &str = env!("CARGO_PKG_VERSION");

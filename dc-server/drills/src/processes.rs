@@ -43,7 +43,7 @@ use std::{
 
 use time::OffsetDateTime;
 use tokio::time::Instant;
-use topology::plan::TopologyPlan;
+use topology::plan::{PlannedLinks, TopologyPlan};
 
 use crate::{
     http_client::HttpClient,
@@ -53,10 +53,10 @@ use crate::{
         credentials::CertificateIssuer,
         error::ProcessesError,
         layout::{FederationLayout, HTTP_PORT},
-        links::NodeLinks,
         loopback::LoopbackBlock,
         process::{ChildProcess, ProgramSpec, log_tail},
         progress::ProgressReporter,
+        relay::PacketRelay,
         run_dir::RunDir,
         state::RunState,
     },
@@ -139,7 +139,9 @@ pub struct LocalFederation {
     layout: FederationLayout,
     /// Gateways first.
     processes: Vec<ManagedProcess>,
-    links: Option<NodeLinks>,
+    planned_links: PlannedLinks,
+    /// `None` if packets are not relayed, as between containers.
+    relay: Option<PacketRelay>,
     borders: Borders,
     issuer: Option<CertificateIssuer>,
     platform: Platform,
@@ -175,14 +177,17 @@ impl LocalFederation {
             Security::Certificates => Some(CertificateIssuer::create(dir.path(), now)?),
         };
         let issuer = credentials::write(&layout, &state.gossip_key, issuer)?;
-        let links = NodeLinks::start(&layout, relayed, plan.links)?;
+        let relay = links::start_relay(&layout, relayed)?;
         let mut processes = managed_processes(&layout);
         for managed in &mut processes {
             managed.outdated = earlier.is_some() && !managed.program.runs(DEMO_SERVICE_COMMAND);
         }
         let platform = Platform::Processes { binary, earlier, own_binary, _block: block };
         let borders = Borders::open(&layout)?;
-        let mut federation = Self { layout, processes, links, borders, issuer, platform, dir };
+        let planned_links = plan.links;
+        let mut federation =
+            Self { layout, processes, planned_links, relay, borders, issuer, platform, dir };
+        federation.set_relayed_links(&[])?;
         federation.start_where(|_| true)?;
         Ok(federation)
     }
@@ -192,14 +197,15 @@ impl LocalFederation {
         layout: FederationLayout,
         issuer: CertificateIssuer,
         project: ComposeProject,
-        links: Option<NodeLinks>,
+        planned_links: PlannedLinks,
         dir: RunDir,
     ) -> Result<Self, ProcessesError> {
         let processes = managed_processes(&layout);
         let platform = Platform::Containers(project);
         let issuer = Some(issuer);
         let borders = Borders::default();
-        let mut federation = Self { layout, processes, links, borders, issuer, platform, dir };
+        let mut federation =
+            Self { layout, processes, planned_links, relay: None, borders, issuer, platform, dir };
         federation.start_where(|_| true)?;
         Ok(federation)
     }
@@ -257,12 +263,6 @@ impl LocalFederation {
             }
             tokio::time::sleep(READY_POLL_INTERVAL).await;
         }
-    }
-
-    /// Returns a description of the nodes that are not ready; `None` when all are.
-    pub async fn not_ready(&self, client: &HttpClient) -> Option<String> {
-        let (is_ready, summary) = ready::check(client, &self.layout).await;
-        (!is_ready).then_some(summary)
     }
 
     /// Returns the nodes that exited unexpectedly since the last call.

@@ -42,11 +42,17 @@ pub struct DrillReport {
     pub began: String,
     /// Version of the causeway binary.
     pub version: String,
+    /// Who ran the drill, and on which machine, such as `ann@bastion`.
+    #[serde(default)]
+    pub operator: String,
     /// Random seed. The same seed injects the same faults.
     pub seed: u64,
     /// The worst verdict of the limits.
     #[serde(flatten)]
     pub verdict: Verdict,
+    /// In the drill of an application, the worst verdict of the limits that are not about Causeway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<Verdict>,
     #[serde(rename = "bounds")]
     pub limits: Vec<LimitResult>,
     /// Figures such as `detection_seconds` or `failed_write`. The suffix is the unit (`seconds`,
@@ -67,6 +73,9 @@ pub struct DrillReport {
     /// the drill of an application has the following fields.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub answers: Vec<String>,
+    /// What each probe does, without its secrets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub probes: Vec<String>,
     /// One entry for each data probe whose records could be listed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub records: Vec<RecordsResult>,
@@ -94,6 +103,25 @@ impl DrillReport {
     pub fn add_limits(&mut self, limits: impl IntoIterator<Item = LimitResult>) {
         self.limits.extend(limits);
         self.verdict = Verdict::of_all(&self.limits);
+        if !self.probes.is_empty() {
+            let own = self.limits.iter().filter(|limit| !limit.is_about_causeway);
+            self.application = own.map(|limit| limit.verdict).max();
+        }
+    }
+
+    /// Returns who ran what, as pairs of a label and a value.
+    fn details(&self) -> Vec<(&'static str, String)> {
+        let run = [
+            ("Drill", &self.drill),
+            ("Plan", &self.plan),
+            ("Seed", &self.seed.to_string()),
+            ("Causeway", &self.version),
+            ("Started", &self.began),
+            ("Run by", &self.operator),
+        ];
+        let probes = self.probes.iter().map(|probe| ("Probe", probe));
+        let known = run.into_iter().chain(probes).filter(|(_, value)| !value.is_empty());
+        known.map(|(label, value)| (label, value.clone())).collect()
     }
 
     pub fn has_passed(&self) -> bool {
@@ -189,12 +217,30 @@ pub struct FaultSpan {
     /// Such as `dropped 12 packets`. Only the faults in an application have this field and the following ones.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub effect: String,
+    /// The command that injected the fault, without its secrets.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub injected_by: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub cleared_by: String,
     /// The containers that the fault has reached.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hit: Vec<String>,
     /// The other containers, each with its datacenter or the reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spared: Vec<String>,
+}
+
+impl FaultSpan {
+    /// Returns what is known about the injection, as pairs of a label and a value.
+    fn details(&self) -> Vec<(&'static str, String)> {
+        let all = [
+            ("inject", self.injected_by.clone()),
+            ("clear", self.cleared_by.clone()),
+            ("hit", self.hit.join(", ")),
+            ("spared", self.spared.join(", ")),
+        ];
+        all.into_iter().filter(|(_, value)| !value.is_empty()).collect()
+    }
 }
 
 /// The health of a datacenter, as reported by the servers of another one, for a period of time.

@@ -2,7 +2,7 @@
 //!
 //! Progress is written to standard error and the report to standard [`output`]. The report is also
 //! saved as JSON and as an HTML page. Exit code 0: all limits were met; 1: a limit was exceeded
-//! or not tested, or a drill could not be run.
+//! or not tested, or a drill could not be run; 3: inconclusive, because of other work on the machine.
 
 mod against;
 mod application;
@@ -17,6 +17,7 @@ mod unused_flags;
 mod validate;
 
 use std::{
+    env,
     fmt::Write,
     fs,
     path::{Path, PathBuf},
@@ -32,13 +33,16 @@ use cli::{
     interrupt::Interrupt,
 };
 use drills::{
-    application::companion,
     drill::{
         random,
         script::{DrillScript, DrillSource},
+        summary::RunMetadata,
     },
+    load_monitor::LoadMonitor,
     processes::progress::ProgressReporter,
+    target::companion,
 };
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use topology::{Datacenter, plan::TopologyPlan};
 
 use self::{
@@ -64,7 +68,8 @@ Usage: causeway drill <drill> [options]
   Starts a test federation with clients that write, read, look up services and
   watch for changes, within and across datacenters. Injects faults, clears them,
   and reports the timeline, the effects on the clients, and whether all limits
-  were met. Exits with 1 if a limit was exceeded or could not be tested.
+  were met. Exits with 1 if a limit was exceeded or could not be tested, and
+  with 3 if other work on the machine has made the result inconclusive.
 
       $ causeway drill lose-datacenter
       $ causeway drill split-wan -plan=two-dc -report=friday
@@ -174,6 +179,28 @@ struct DrillContext<'a> {
     report_dir: PathBuf,
     format: ReportFormat,
     progress: StderrProgress,
+    load: LoadMonitor,
+}
+
+impl DrillContext<'_> {
+    /// Describes a drill that begins now.
+    fn metadata(&self, drill: &str, about: &str) -> RunMetadata {
+        let user = ["SUDO_USER", "USER", "LOGNAME"]
+            .into_iter()
+            .find_map(|name| env::var_os(name)?.into_string().ok());
+        let user = user.unwrap_or_else(|| format!("user {}", rustix::process::getuid().as_raw()));
+        let machine = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        RunMetadata {
+            drill: drill.to_owned(),
+            about: about.to_owned(),
+            began: OffsetDateTime::now_utc()
+                .format(&Rfc3339)
+                .expect("the present time has a format"),
+            operator: format!("{user}@{}", machine.trim()),
+            seed: self.seed,
+            ..RunMetadata::default()
+        }
+    }
 }
 
 pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<ExitCode> {
@@ -202,6 +229,7 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
         report_dir: PathBuf::from(args.value("report").unwrap_or(DEFAULT_REPORT_DIR)),
         format: ReportFormat::select(&args, output::stdout_terminal())?,
         progress: StderrProgress::new()?,
+        load: LoadMonitor::start(),
     };
     dispatch(&context, &positional).await
 }

@@ -101,7 +101,7 @@ fn complete(html: String) -> Response<Body> {
 fn result(verdict: Verdict) -> Markup {
     let class = match verdict {
         Verdict::Met => "passing",
-        Verdict::NotTested => "warning",
+        Verdict::Inconclusive | Verdict::NotTested => "warning",
         Verdict::Exceeded => "critical",
     };
     badge(class, verdict.label())

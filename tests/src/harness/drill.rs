@@ -57,8 +57,12 @@ pub fn check_report(child: Child, limits: &[&str]) -> Value {
     let output = child.wait_with_output().unwrap();
     let report: Value = serde_json::from_slice(&output.stdout)
         .unwrap_or_else(|error| panic!("{error}: {}", String::from_utf8_lossy(&output.stderr)));
-    let passed = report["kept"].as_bool().unwrap();
-    assert_eq!(output.status.code(), Some(if passed { 0 } else { 1 }));
+    let code = match report["verdict"].as_str().unwrap() {
+        "met" => 0,
+        "inconclusive" => 3,
+        _ => 1,
+    };
+    assert_eq!(output.status.code(), Some(code));
     for what in limits {
         let limit = report["bounds"].as_array().unwrap().iter().find(|it| it["what"] == **what);
         let limit = limit.unwrap_or_else(|| panic!("missing limit {what:?}"));

@@ -11,10 +11,10 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    origin::{Loss, Place},
     probe::DataProbe,
     records::{self, ListError, Listing, RecordCounts},
 };
+use crate::target::origin::{Loss, Place};
 
 /// Minimum timeout of a list, which is much longer than other replies.
 const LIST_TIMEOUT: Duration = Duration::from_secs(15);

@@ -15,9 +15,14 @@
 
 use std::{ops::RangeInclusive, time::Duration};
 
+use primitives::duration;
 use topology::document::{self, DocumentError, DocumentSection};
 
-use super::request::{HttpRequest, NetworkRequest, Reply};
+use crate::target::{
+    origin::ProbeAction,
+    request::{HttpRequest, NetworkRequest, Reply, quote},
+    secrets,
+};
 
 /// Stands for the number of the record in the write of a data probe.
 const RECORD: &str = "{record}";
@@ -37,9 +42,6 @@ const RECONCILE_TIMES: RangeInclusive<Duration> = Duration::ZERO..=Duration::fro
 /// every third request to a lost datacenter has not recovered.
 const CALM_MIN: Duration = Duration::from_secs(5);
 const CALM_ATTEMPTS: u32 = 10;
-
-/// Length of a response in an error message, in characters.
-const QUOTE_LEN_MAX: usize = 200;
 
 const PROBE_KEYS: [&str; 5] = ["name", "from", "interval", "timeout", "outage_max"];
 const DATA_KEYS: [&str; 6] =
@@ -82,13 +84,6 @@ pub struct ProbeCheck {
     text: Option<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ProbeAction {
-    Network(NetworkRequest),
-    /// A program and its arguments.
-    Command(Vec<String>),
-}
-
 impl Probe {
     /// Parses the probes of a drill file, or of a file that has only probes.
     pub fn parse_all(text: &str) -> Result<Vec<Self>, DocumentError> {
@@ -118,7 +113,7 @@ impl Probe {
             _ => return Err("use http://…, https://…, tcp://HOST:PORT or dns://SERVER/NAME".into()),
         };
         Ok(Self {
-            name: without_credentials(url),
+            name: secrets::hide(url),
             from: Vec::new(),
             check: ProbeCheck { action: ProbeAction::Network(request), status: None, text: None },
             interval: REQUEST_TIMES.0,
@@ -152,6 +147,18 @@ impl Probe {
             outage_max: section.duration("outage_max", OUTAGES)?.unwrap_or(OUTAGE_MAX),
             data,
         })
+    }
+
+    /// Says what the probe does, for the report.
+    pub(super) fn describe(&self) -> String {
+        let list = self.data.as_ref().map(|data| format!("; lists with {}", data.list.describe()));
+        let [interval, timeout] = [self.interval, self.timeout].map(duration::format);
+        format!(
+            "{}: {} every {interval}, with a timeout of {timeout}{}",
+            self.name,
+            self.check.describe(),
+            list.unwrap_or_default()
+        )
     }
 
     /// Returns how long the probe must work until it counts as recovered. By then, all earlier attempts have ended.
@@ -225,6 +232,41 @@ impl ProbeCheck {
         Ok(Self { action, status: section.count("status", 100..=599)?, text })
     }
 
+    /// Leaves out the body, the values of headers and the arguments of a command, because any of them may be a secret.
+    fn describe(&self) -> String {
+        match &self.action {
+            ProbeAction::Network(NetworkRequest::Http(HttpRequest {
+                method,
+                url,
+                headers,
+                ..
+            })) => {
+                let headers = String::from_iter(
+                    headers.iter().map(|(name, _)| format!(" and the header {name}")),
+                );
+                format!("{method} {}{headers}", secrets::hide(url))
+            }
+            ProbeAction::Network(NetworkRequest::Tcp(address)) => {
+                format!("a connection to {address}")
+            }
+            ProbeAction::Network(NetworkRequest::Dns { name, server }) => {
+                format!(
+                    "a lookup of {name} at {}",
+                    server.as_deref().unwrap_or("the resolver of the system")
+                )
+            }
+            ProbeAction::Command(words) => {
+                let script = words.strip_prefix(&["sh", "-c"].map(String::from)).unwrap_or(words);
+                // Assignments may come before the program.
+                let script = secrets::hide(script.first().map_or("", String::as_str));
+                format!(
+                    "the command {}",
+                    script.split_whitespace().find(|word| !word.contains('=')).unwrap_or("sh")
+                )
+            }
+        }
+    }
+
     /// Tells whether it sends a request, rather than running a command.
     pub(super) fn uses_network(&self) -> bool {
         matches!(self.action, ProbeAction::Network(_))
@@ -260,17 +302,6 @@ impl ProbeCheck {
             Some(text) => Err(format!("expected {text:?}, but got {:?}", quote(&reply.text))),
             None => Ok(reply.text),
         }
-    }
-}
-
-/// Returns the beginning of a foreign text, in one line and without control characters.
-pub(super) fn quote(text: &str) -> String {
-    let words = text.split(|c: char| c.is_whitespace() || c.is_control());
-    let words = words.filter(|word| !word.is_empty());
-    let line = Vec::from_iter(words.take(QUOTE_LEN_MAX)).join(" ");
-    match line.char_indices().nth(QUOTE_LEN_MAX) {
-        Some((end, _)) => format!("{}...", &line[..end]),
-        None => line,
     }
 }
 
@@ -324,12 +355,6 @@ fn with_port(address: &str, default: Option<u16>) -> Result<String, String> {
     }
 }
 
-fn without_credentials(url: &str) -> String {
-    let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let authority = rest.split(['/', '?']).next().unwrap_or_default();
-    format!("{scheme}://{}", &rest[authority.rfind('@').map_or(0, |at| at + 1)..])
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -375,7 +400,8 @@ mod tests {
 
     #[test]
     fn a_reply_needs_the_status_and_the_text() {
-        let reply = |status, text: &str| Reply { status: Some(status), text: text.to_owned() };
+        let reply =
+            |status, text: &str| Reply { status: Some(status), text: text.to_owned(), index: None };
         let check = parse("http = 'http://a'\ntext = 'ok'").unwrap().check;
         assert!(check.accept(reply(204, "is ok")).is_ok());
         assert_eq!(check.accept(reply(302, "ok\n\x1b[2J")).unwrap_err(), "status 302 ok [2J");

@@ -13,13 +13,18 @@ use tokio_util::sync::CancellationToken;
 use topology::Datacenter;
 
 use super::{
-    down_addresses::DownAddresses,
     lister::Lister,
-    origin::{Origin, Place},
     outage::{self, Attempt, AttemptResult, Outage},
-    probe::{Probe, ProbeAction, ProbeCheck, quote},
+    probe::{Probe, ProbeCheck},
     records::{self, LIST_DELAY, SERIES_LEN},
-    request::NetworkRequest,
+};
+use crate::{
+    drill::ProbeFailure,
+    target::{
+        down_addresses::DownAddresses,
+        origin::{Origin, Place, ProbeAction},
+        request::{NetworkRequest, quote},
+    },
 };
 
 /// How long a probe must work before the first fault.
@@ -27,7 +32,7 @@ const WARM_UP: Duration = Duration::from_secs(3);
 
 /// A probe in one of its places.
 #[derive(Debug, Clone)]
-pub struct PlacedProbe {
+pub(super) struct PlacedProbe {
     /// Its name ends with the place.
     pub(super) probe: Probe,
     /// The name that it shares with the same probe in other places.
@@ -176,11 +181,22 @@ impl Prober {
         self.attempts.lock().iter().filter(|attempt| attempt.start >= since).cloned().collect()
     }
 
+    /// Describes an attempt that has failed after this time.
+    pub(super) fn failure(&self, reason: String, after: Duration) -> ProbeFailure {
+        ProbeFailure {
+            probe: self.probe.name.clone(),
+            reason,
+            is_timeout: after >= self.probe.timeout,
+        }
+    }
+
     /// Returns the last failure from a time on.
-    pub(super) fn last_failure(&self, since: Duration) -> Option<(Duration, String)> {
+    pub(super) fn last_failure(&self, since: Duration) -> Option<(Duration, ProbeFailure)> {
         let attempts = self.attempts.lock();
         attempts.iter().rev().take_while(|it| it.start >= since).find_map(|it| match &it.result {
-            AttemptResult::Failed(reason) => Some((it.start, reason.clone())),
+            AttemptResult::Failed(reason) => {
+                Some((it.start, self.failure(reason.clone(), it.end - it.start)))
+            }
             AttemptResult::Passed | AttemptResult::Skipped => None,
         })
     }

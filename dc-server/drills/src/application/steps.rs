@@ -11,13 +11,7 @@ use topology::{
     plan::{PlannedDatacenter, TopologyPlan},
 };
 
-use super::{
-    origin::{Loss, Origin, Place},
-    probe::{Probe, ProbeAction},
-    prober::PlacedProbe,
-    request::NetworkRequest,
-    target::{ApplicationLayout, FaultTarget, Obstacle},
-};
+use super::{probe::Probe, prober::PlacedProbe};
 use crate::{
     drill::{
         history::SkippedStep,
@@ -26,7 +20,12 @@ use crate::{
             NodeSelection, NodeSelector, ScriptContext,
         },
     },
-    processes::faults::{FaultName, FaultScope, LookupEffect},
+    processes::faults::{FaultName, LookupEffect},
+    target::{
+        application::{ApplicationLayout, ApplicationTarget, Obstacle},
+        origin::{Loss, Origin, Place, ProbeAction},
+        request::NetworkRequest,
+    },
 };
 
 /// A drill that can run on an application.
@@ -165,7 +164,10 @@ pub fn parse_alone(name: &str, text: &str) -> Result<DrillScript, DocumentError>
 }
 
 impl ApplicationDrill {
-    pub fn new(request: DrillRequest<'_>, target: &impl FaultTarget) -> Result<Self, StepsError> {
+    pub fn new(
+        request: DrillRequest<'_>,
+        target: &impl ApplicationTarget,
+    ) -> Result<Self, StepsError> {
         let layout = target.layout();
         let names = layout.known_names();
         let context = ScriptContext { plan: &layout.plan(), dc: request.dc, names };
@@ -260,9 +262,7 @@ impl ApplicationDrill {
     /// Tells whether a fault lasts until the drill clears it, so that its minimum duration matters.
     pub fn holds_faults(&self) -> bool {
         let is_held = |fault: &DrillFault| match fault {
-            DrillFault::Nodes { kind, .. } => {
-                kind.scope != FaultScope::EachNode && kind.clear.is_some()
-            }
+            DrillFault::Nodes { kind, .. } => !kind.scope.is_one_by_one() && kind.clear.is_some(),
             DrillFault::Link { flapping, .. } => flapping.is_none(),
         };
         self.script.faults().any(is_held)
@@ -305,7 +305,7 @@ impl ApplicationDrill {
     fn select_steps(
         &mut self,
         source: DrillSource,
-        target: &impl FaultTarget,
+        target: &impl ApplicationTarget,
     ) -> Result<(), StepsError> {
         let mut is_fault_skipped = false;
         let mut is_possible = false;
@@ -359,7 +359,7 @@ impl ApplicationDrill {
         &self,
         probes: impl Iterator<Item = &'a Probe>,
         context: ScriptContext<'_>,
-        target: &impl FaultTarget,
+        target: &impl ApplicationTarget,
     ) -> Result<Vec<PlacedProbe>, StepsError> {
         let lost = self.script.faults().flat_map(|fault| self.affected_side(fault));
         let endangered = BTreeSet::from_iter(lost.map(|selector| &selector.dc));
@@ -475,7 +475,7 @@ fn parse(request: DrillRequest<'_>, context: ScriptContext<'_>) -> Result<DrillS
 fn find_places(
     from: &[String],
     context: ScriptContext<'_>,
-    target: &impl FaultTarget,
+    target: &impl ApplicationTarget,
 ) -> Result<Vec<(String, Place)>, String> {
     let names = Vec::from_iter(from.iter().flat_map(|name| context.expand(name)));
     if names.is_empty() && !from.is_empty() {

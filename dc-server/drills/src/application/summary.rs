@@ -1,7 +1,7 @@
 //! Builds the report of an application's drill. A function of what was recorded.
 //!
-//! The probes decide the result, together with the expectations of the drill file. What Causeway did and predicted is
-//! only told, so that the reader sees where the time went.
+//! The probes decide the verdict of the application. The expectations of the drill file and the health of the datacenters are
+//! limits for Causeway. What Causeway did and predicted is only told, so that the reader sees where the time went.
 
 mod causeway;
 mod lanes;
@@ -10,21 +10,20 @@ mod records;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{
-    evidence::{FaultEvidence, ObservedEffect},
-    outage::Attempt,
-    probe::Probe,
-    records::Listing,
-    target::TargetEvent,
-};
+use super::{outage::Attempt, probe::Probe, records::Listing};
 use crate::{
     drill::{
-        history::{DrillHistory, RECOVERY_FIGURE},
+        history::DrillHistory,
+        script::RECOVERY_FIGURE,
         summary::{self, RunMetadata},
     },
     report::{
         DrillEvent, DrillReport, EventKind, FaultSpan, LaneState, LimitResult, Measurement,
         StateLane,
+    },
+    target::{
+        TargetEvent,
+        evidence::{FaultEvidence, ObservedEffect},
     },
 };
 
@@ -35,8 +34,6 @@ pub struct ApplicationHistory {
     pub(super) probes: Vec<ProbeHistory>,
     /// By the index of the fault.
     pub(super) evidence: BTreeMap<usize, FaultEvidence>,
-    /// Since when all probes worked.
-    pub(super) measured_from: Duration,
     pub(super) events: Vec<(Duration, TargetEvent)>,
     /// What the probes cannot have noticed.
     pub(super) warnings: Vec<String>,
@@ -58,6 +55,7 @@ pub(super) struct ProbeHistory {
 pub fn report(metadata: RunMetadata, history: &ApplicationHistory) -> DrillReport {
     let ApplicationHistory { causeway: faults, probes, .. } = history;
     let mut report = summary::outline(metadata, faults);
+    report.probes = probes.iter().map(|history| history.probe.describe()).collect();
     for probe in probes {
         outages::add(&mut report, probe, history);
         if let Some(data) = &probe.probe.data {
@@ -69,7 +67,7 @@ pub fn report(metadata: RunMetadata, history: &ApplicationHistory) -> DrillRepor
     }
     let moves = lanes::lookups(history);
     let changes = [lanes::detection(&report.verdicts), moves.clone()].concat();
-    let has_expectation = faults.expectations.iter().any(|it| it.figure != RECOVERY_FIGURE);
+    let has_expectation = faults.expectations.iter().any(|it| it.state.figure != RECOVERY_FIGURE);
     if probes.is_empty() && changes.is_empty() && !has_expectation {
         let found = Measurement::Missing(
             "the drill had no probe, and no agent noticed the faults".to_owned(),
@@ -120,6 +118,7 @@ fn add_evidence(report: &mut DrillReport, evidence: &BTreeMap<usize, FaultEviden
             fault.hit.clone_from(&evidence.hit);
         }
         fault.spared.clone_from(&evidence.spared);
+        [fault.injected_by, fault.cleared_by] = evidence.commands.clone();
         effects.push(effect.map_err(|it| format!("\"{}\" {}. {}", fault.what, it.effect, it.hint)));
         report
             .answers

@@ -15,9 +15,8 @@ use crate::processes::{
 const FIRST_HTTP_HOST_PORT: usize = 8501;
 const FIRST_DNS_HOST_PORT: usize = 8601;
 
-/// Limits of a container: several times the normal usage.
+/// Several times the normal usage of a container. There is no limit for processors, because rootless Docker may lack them.
 const MEMORY: &str = "512m";
-const CORES: &str = "1.0";
 
 const HEALTH: &str = "  healthcheck:
     test: [\"CMD\", \"/causeway\", \"info\"]
@@ -51,8 +50,7 @@ pub(super) fn text(layout: &FederationLayout, settings: ProjectSettings<'_>) -> 
          read_only: true\n  \
          cap_drop: [ALL]\n  \
          cap_add: [DAC_OVERRIDE]\n  \
-         mem_limit: {MEMORY}\n  \
-         cpus: {CORES}\n\
+         mem_limit: {MEMORY}\n\
          {health}\n\
          services:\n",
         health = if is_for_people { HEALTH } else { "" },
@@ -125,10 +123,10 @@ fn node_service(node: &NodeLayout, place: &Datacenter, published: Option<usize>)
     let name = name(node);
     let NodeLayout { dc, ip, wan, .. } = node;
     let mut out = service_head(dc, &node.name, place);
-    let config = format!("./{dc}/{}:/config:ro", node.name);
+    let config = format!("./{dc}/{}:/config:ro,z", node.name);
     let _ = writeln!(
         out,
-        "    volumes: [\"{config}\", \"./authority:/authority:ro\", \"{name}:/data\"]"
+        "    volumes: [\"{config}\", \"./authority:/authority:ro,z\", \"{name}:/data\"]"
     );
     out += &networks(dc, *ip, Some(*wan).filter(|_| node.role == NodeRole::Server));
     if let Some(nth) = published {
@@ -147,7 +145,7 @@ fn other_service(command: &str, dc: &Datacenter, name: &NodeName, networks: &str
     format!(
         "{head}    command: [\"{command}\", \"-config-file\", \"/config/config.json\"]\n    \
          healthcheck: {{ disable: true }}\n    \
-         volumes: [\"./{dc}/{name}:/config:ro\"]\n{networks}",
+         volumes: [\"./{dc}/{name}:/config:ro,z\"]\n{networks}",
         head = service_head(dc, name, dc)
     )
 }
@@ -189,7 +187,7 @@ fn waiting_services(layout: &FederationLayout, subnet: Subnet) -> String {
     restart: \"no\"
     stop_signal: SIGKILL
     healthcheck: {{ disable: true }}
-    volumes: [\"./{PLAN_FILE}:/{PLAN_FILE}:ro\"]
+    volumes: [\"./{PLAN_FILE}:/{PLAN_FILE}:ro,z\"]
     networks: {networks:?}
     depends_on: {nodes:?}
   # `docker-compose logs status` shows each change of `causeway status`.

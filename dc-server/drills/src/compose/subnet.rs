@@ -19,9 +19,6 @@ pub const HOSTS_MAX: usize = 255 - FIRST_HOST;
 /// Third octet of the first WAN network.
 const WAN: u8 = 128;
 
-/// Third octet of the first relay network, in the half of the WAN without containers.
-const RELAY: u8 = WAN + 64;
-
 /// A private /16 network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 #[display("{}.{}.0.0/16", _0[0], _0[1])]
@@ -53,11 +50,6 @@ impl Subnet {
         format!("{}/17", Ipv4Addr::new(self.0[0], self.0[1], WAN, 0))
     }
 
-    /// Returns the network of the addresses from [`relay_address`].
-    pub fn relay_network(self) -> String {
-        format!("{}/18", Ipv4Addr::new(self.0[0], self.0[1], RELAY, 0))
-    }
-
     fn network_of(dc: usize) -> u8 {
         u8::try_from(dc + 1).unwrap_or(u8::MAX)
     }
@@ -66,11 +58,6 @@ impl Subnet {
         let last = u8::try_from(FIRST_HOST + node).unwrap_or(u8::MAX);
         Ipv4Addr::new(self.0[0], self.0[1], network, last)
     }
-}
-
-/// Returns the address where the relay listens for a container with this WAN address.
-pub fn relay_address(wan: Ipv4Addr) -> Ipv4Addr {
-    Ipv4Addr::from_bits(wan.to_bits() | u32::from(RELAY) << 8)
 }
 
 impl FromStr for Subnet {
@@ -99,10 +86,6 @@ mod tests {
         assert_eq!(
             (lan.to_string(), wan.to_string()),
             ("10.77.32.226".into(), "10.77.160.226".into())
-        );
-        assert_eq!(
-            (relay_address(wan).to_string(), DEFAULT.relay_network()),
-            ("10.77.224.226".into(), "10.77.192.0/18".into())
         );
         assert_eq!(DEFAULT.datacenter(dc), "10.77.32.0/24");
         assert_eq!(DEFAULT.wan(), "10.77.128.0/17");

@@ -11,7 +11,7 @@ use crate::{
         image::{DOCKERFILE, LIBRARIES, PROGRAM},
         subnet::DEFAULT,
     },
-    processes::{layout::NodeAddresses, process::CONFIG_FILE},
+    processes::layout::NodeAddresses,
 };
 
 /// Two datacenters: one with a client agent, one with a gateway.
@@ -44,7 +44,6 @@ fn settings(dir: &Path) -> RenderSettings {
         base: None,
         subnet: DEFAULT,
         audience: Audience::Users,
-        relayed: RelayScope::Off,
         now: OffsetDateTime::now_utc(),
     }
 }
@@ -64,7 +63,7 @@ fn project_has_one_network_per_datacenter_and_a_wan() {
             <<: *node
             hostname: a-server-1
             labels: { causeway.datacenter: "a" }
-            volumes: ["./a/server-1:/config:ro", "./authority:/authority:ro", "a-server-1:/data"]
+            volumes: ["./a/server-1:/config:ro,z", "./authority:/authority:ro,z", "a-server-1:/data"]
             networks:
               a: { ipv4_address: 10.77.1.10 }
               wan: { ipv4_address: 10.77.129.10 }
@@ -73,7 +72,7 @@ fn project_has_one_network_per_datacenter_and_a_wan() {
             <<: *node
             hostname: a-client-1
             labels: { causeway.datacenter: "a" }
-            volumes: ["./a/client-1:/config:ro", "./authority:/authority:ro", "a-client-1:/data"]
+            volumes: ["./a/client-1:/config:ro,z", "./authority:/authority:ro,z", "a-client-1:/data"]
             networks:
               a: { ipv4_address: 10.77.1.11 }
             ports: ["127.0.0.1:8501:8500", "127.0.0.1:8601:8600/udp", "127.0.0.1:8601:8600/tcp"]
@@ -81,7 +80,7 @@ fn project_has_one_network_per_datacenter_and_a_wan() {
             <<: *node
             hostname: b-server-1
             labels: { causeway.datacenter: "b" }
-            volumes: ["./b/server-1:/config:ro", "./authority:/authority:ro", "b-server-1:/data"]
+            volumes: ["./b/server-1:/config:ro,z", "./authority:/authority:ro,z", "b-server-1:/data"]
             networks:
               b: { ipv4_address: 10.77.2.10 }
               wan: { ipv4_address: 10.77.130.10 }
@@ -92,7 +91,7 @@ fn project_has_one_network_per_datacenter_and_a_wan() {
             labels: { causeway.datacenter: "b" }
             command: ["gateway", "-config-file", "/config/config.json"]
             healthcheck: { disable: true }
-            volumes: ["./b/gateway-1:/config:ro"]
+            volumes: ["./b/gateway-1:/config:ro,z"]
             networks:
               b: { ipv4_address: 10.77.2.11 }
               wan: { ipv4_address: 10.77.130.11 }
@@ -122,7 +121,7 @@ fn a_service_depends_on_the_job_that_waits_for_all_agents() {
           restart: "no"
           stop_signal: SIGKILL
           healthcheck: { disable: true }
-          volumes: ["./plan.toml:/plan.toml:ro"]
+          volumes: ["./plan.toml:/plan.toml:ro,z"]
           networks: ["a", "b"]
           depends_on: ["a-server-1", "a-client-1", "b-server-1"]
         # `docker-compose logs status` shows each change of `causeway status`.
@@ -150,24 +149,6 @@ fn only_the_owner_reads_keys() {
     assert_eq!(fs::read(settings.dir.join(PROGRAM)).unwrap(), static_binary());
     let error = render(&settings).unwrap_err().to_string();
     assert!(error.contains("is not empty"), "{error}");
-}
-
-#[test]
-fn relayed_nodes_advertise_relay_addresses() {
-    let temp = tempfile::tempdir().unwrap();
-    let RenderedPlan { layout, .. } =
-        render(&RenderSettings { relayed: RelayScope::Wan, ..settings(temp.path()) }).unwrap();
-    let config: Value =
-        serde_json::from_slice(&fs::read(layout.nodes[0].dir.join(CONFIG_FILE)).unwrap()).unwrap();
-    assert_eq!(config["advertise_addr"], "10.77.1.10");
-    assert_eq!(config["advertise_addr_wan"], "10.77.193.10");
-    assert_eq!(
-        config["retry_join_wan"],
-        json!(["10.77.194.11"]),
-        "the gateway of the other datacenter"
-    );
-    let project = fs::read_to_string(temp.path().join("out").join(PROJECT_FILE)).unwrap();
-    assert!(project.contains("wan: { ipv4_address: 10.77.129.10 }") && !project.contains(".193."));
 }
 
 #[test]

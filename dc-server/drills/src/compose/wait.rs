@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     http_client::HttpClient,
+    load_monitor::LoadMonitor,
     processes::{layout::FederationLayout, progress::ProgressReporter, ready},
 };
 
@@ -24,15 +25,22 @@ const SERVICES_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default hold-down time and the steps of a return take a minute.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(90);
 
+/// This job needs little processor time. If it waits for longer than this part of the time, the agents do not get theirs.
+const WAITING_PART_MAX: f64 = 0.1;
+
+const STARVED: &str = "The containers get too little processor time: stop other work on this machine and run docker-compose up -d \
+                       again, or render the project with an optimised build";
+
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "the federation does not answer after {FEDERATION_TIMEOUT:?}: {0}. Read the logs of the containers"
-)]
-pub struct NoAnswerError(String);
+#[error("the federation does not answer after {FEDERATION_TIMEOUT:?}: {missing}. {advice}")]
+pub struct NoAnswerError {
+    missing: String,
+    advice: &'static str,
+}
 
 pub async fn until_ready(
     layout: &FederationLayout,
@@ -40,7 +48,12 @@ pub async fn until_ready(
 ) -> Result<(), NoAnswerError> {
     let client = &HttpClient::new();
     let federation = async || ready::check_federation(client, layout).await;
-    retry(FEDERATION_TIMEOUT, federation).await.map_err(NoAnswerError)?;
+    let start = Instant::now();
+    let monitor = LoadMonitor::start();
+    if let Err(missing) = retry(FEDERATION_TIMEOUT, federation).await {
+        let is_starved = monitor.since(start).waiting_part(Duration::ZERO..FEDERATION_TIMEOUT) > WAITING_PART_MAX;
+        return Err(NoAnswerError { missing, advice: if is_starved { STARVED } else { "Read the logs of the containers" } });
+    }
     progress.step("The federation answers.");
 
     let services = async || match ready::check(client, layout).await {

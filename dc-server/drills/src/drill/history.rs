@@ -16,7 +16,12 @@ use topology::{Datacenter, NodeRole};
 
 use crate::{
     demo_service::ServiceIdentity,
-    drill::{linearizable::RegisterCall, script::CallerLimits, workload::TargetInstance},
+    drill::{
+        linearizable::RegisterCall,
+        machine_load::MachineLoad,
+        script::{CallerLimits, StateDescription},
+        workload::TargetInstance,
+    },
     processes::proxies::UpstreamRoute,
     report::LimitResult,
 };
@@ -55,6 +60,11 @@ pub struct DrillHistory {
     /// Blocking queries that missed the last change of a key.
     pub missed_updates: Vec<String>,
     pub final_state: FinalState,
+    pub load: MachineLoad,
+    /// How many operations on keys the built-in clients started per second.
+    pub rate: Option<u32>,
+    /// Since when the requests of the clients succeeded before the first fault.
+    pub measured_from: Duration,
     /// When the clients were asked to stop.
     pub ended: Duration,
 }
@@ -63,6 +73,20 @@ impl DrillHistory {
     /// Returns when the first fault was injected; zero for an external federation.
     pub fn first_fault_at(&self) -> Duration {
         self.faults.first().map_or(Duration::ZERO, |fault| fault.started_at)
+    }
+
+    /// Returns when a fault was last in place or last began to be cleared.
+    pub fn last_change(&self) -> Duration {
+        let changes = self.faults.iter().map(|fault| fault.cleared_at.unwrap_or(fault.injected_at));
+        changes.max().unwrap_or_default()
+    }
+
+    /// Tells whether requests to a node may fail because of a fault that has not been cleared.
+    pub fn is_affected(&self, label: &str) -> bool {
+        let mut active = self.faults.iter().filter(|fault| fault.cleared_at.is_none());
+        active.any(|fault| {
+            fault.affected.nodes.contains(label) || fault.affected.isolated.contains(label)
+        })
     }
 
     /// Whether a node did not respond because of a fault. Its failures say nothing about others.
@@ -76,6 +100,11 @@ impl DrillHistory {
         let mut all = all.filter(|it| it.callers.contains(from)).peekable();
         let is_hit = |it| self.faults.iter().any(|fault| fault.hides(it, from, &time));
         all.peek().is_some() && all.all(is_hit)
+    }
+
+    /// Returns the cause if other work on the machine explains why the requests at the end of the drill have timed out.
+    pub fn explain_end(&self) -> Option<String> {
+        self.load.explain(self.ended..Duration::MAX, Duration::ZERO)
     }
 
     /// Converts a time to seconds since the first fault.
@@ -109,14 +138,6 @@ pub struct SkippedStep {
 impl SkippedStep {
     pub fn limit(&self) -> LimitResult {
         LimitResult::skipped_step(&self.step, self.reason.clone())
-    }
-}
-
-/// Puts the time before a line of progress. As in the report, it counts from the first fault.
-pub(crate) fn timed_line(first_fault: Option<Duration>, at: Duration, line: &str) -> String {
-    match first_fault {
-        Some(first) => format!("{:>6.1} s  {line}", at.as_secs_f64() - first.as_secs_f64()),
-        None => format!("{:8}  {line}", ""),
     }
 }
 
@@ -169,15 +190,10 @@ pub struct Prediction {
 /// Multiple of a limit for which the drill keeps waiting, to measure by how much it is exceeded.
 pub(crate) const OBSERVATION_FACTOR: u32 = 2;
 
-/// The figure of the wait for the full recovery after the faults.
-pub(crate) const RECOVERY_FIGURE: &str = "recovery_seconds";
-
 /// A state that the drill waited for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpectationResult {
-    pub what: String,
-    /// Name of the figure in the report.
-    pub figure: &'static str,
+    pub state: StateDescription,
     pub since: Duration,
     pub limit: Duration,
     /// `None`: not reached while the drill waited.
@@ -188,10 +204,11 @@ pub struct ExpectationResult {
 
 impl fmt::Display for ExpectationResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { what, since, met_at, missing, .. } = self;
+        let Self { state: StateDescription { what, failure, .. }, since, met_at, missing, .. } =
+            self;
         match met_at {
             Some(at) => write!(f, "{what}: after {:.1} s", at.saturating_sub(*since).as_secs_f64()),
-            None => write!(f, "{what}: not reached: {missing}"),
+            None => write!(f, "{failure}: {missing}"),
         }
     }
 }
@@ -406,7 +423,8 @@ pub enum LockEndReason {
 }
 
 /// The health of a datacenter as reported by a server, valid until its next observation.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::Display)]
+#[display("{of} is {health} according to {server}")]
 pub struct HealthObservation {
     pub at: Duration,
     /// The server, as `node.dc`.
@@ -417,6 +435,12 @@ pub struct HealthObservation {
     pub of: Datacenter,
     /// [`Health::Unknown`] if the server did not respond.
     pub health: OpenEnum<Health>,
+}
+
+impl HealthObservation {
+    pub(crate) fn is_one_of(&self, states: &[Health]) -> bool {
+        states.iter().any(|state| self.health == *state)
+    }
 }
 
 /// State of the federation after the drill.

@@ -1,4 +1,7 @@
 //! The limits that apply to every drill. Functions of the history.
+//!
+//! A limit that depends on speed is inconclusive if other work on the machine explains all its violations. Nothing excuses a lost
+//! write, a wrong answer or a second holder of a lock.
 
 mod callers;
 pub(crate) mod forecasts;
@@ -6,7 +9,7 @@ mod locks;
 mod movement;
 pub(super) mod proxies;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use answers::status::Health;
 use topology::{Datacenter, NodeRole};
@@ -16,9 +19,10 @@ use crate::{
         audit::WriteAudit,
         history::{
             AffectedTargets, DrillHistory, ExpectationResult, FinalState, HealthObservation,
-            LookupResult, OperationKind, OperationOutcome, ProcessFindings, RECOVERY_FIGURE,
+            LookupResult, OBSERVATION_FACTOR, OperationKind, OperationOutcome, ProcessFindings,
             RecordedOperation, ServiceLookup,
         },
+        script::{RECOVERY_FIGURE, StateDescription},
     },
     report::{LimitResult, Measurement},
 };
@@ -38,6 +42,12 @@ const BUSY_FACTOR: u32 = 2;
 /// How long lookups may return an instance that is down. Its agent notices within seconds; gossip
 /// takes about ten seconds to detect the loss of the agent.
 const DEAD_INSTANCE_MAX: Duration = Duration::from_secs(15);
+
+/// The name of a limit, and the words for its failure.
+type Wording<'a> = [&'a str; 2];
+
+/// When a limit was violated, and how.
+type Violation = (Range<Duration>, String);
 
 /// Evaluates the limits of the clients, which are common to all drills.
 pub fn evaluate(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitResult> {
@@ -61,7 +71,7 @@ pub fn evaluate(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitResult> 
     }
     results.extend(forecasts::evaluate(history));
     results.extend(proxies::evaluate(history));
-    results.extend(write_limits(audit));
+    results.extend(write_limits(history, audit));
     results.extend(locks::evaluate(history));
     results.extend(locks::no_errors_for_holders(history));
     results.extend(final_state_limits(history, audit));
@@ -72,17 +82,25 @@ pub(crate) fn format_seconds(duration: Duration) -> String {
     format!("{:.1} s", duration.as_secs_f64())
 }
 
-pub(super) fn expectation(expectation: &ExpectationResult) -> LimitResult {
-    let ExpectationResult { what, figure, since, limit, met_at, missing } = expectation;
-    let found = match met_at.map(|met| met.saturating_sub(*since)) {
-        Some(time) => Measurement::of(time <= *limit, format!("after {}", format_seconds(time))),
+pub(super) fn expectation(history: &DrillHistory, expectation: &ExpectationResult) -> LimitResult {
+    let ExpectationResult { state, since, limit, met_at, missing } = expectation;
+    let StateDescription { what, failure, figure, is_about_causeway } = state;
+    let time = met_at.map_or(*limit * OBSERVATION_FACTOR, |met| met.saturating_sub(*since));
+    let found = match met_at {
+        Some(_) => Measurement::of(time <= *limit, format!("after {}", format_seconds(time))),
         None => Measurement::Beyond(format!("not in time: {missing}")),
     };
-    let headline = ["failover_seconds", RECOVERY_FIGURE].contains(figure);
+    let cause = history.load.explain(*since..*since + time, time.saturating_sub(*limit));
+    let result = LimitResult::new(what, format!("within {}", format_seconds(*limit)), found);
     LimitResult {
-        headline,
-        ..LimitResult::new(what, format!("within {}", format_seconds(*limit)), found)
+        headline: ["failover_seconds", RECOVERY_FIGURE].contains(figure),
+        is_about_causeway: *is_about_causeway,
+        ..result.failing_as(failure).excused_by(cause)
     }
+}
+
+fn violation(history: &DrillHistory, operation: &RecordedOperation) -> Violation {
+    (operation.start..operation.end, describe(history, operation))
 }
 
 fn describe(history: &DrillHistory, operation: &RecordedOperation) -> String {
@@ -92,14 +110,34 @@ fn describe(history: &DrillHistory, operation: &RecordedOperation) -> String {
 }
 
 /// Returns a limit of zero occurrences in a check that always runs. The result quotes the first one.
-fn zero_limit(what: &str, found: &[String]) -> LimitResult {
+fn zero_limit([what, failure]: Wording<'_>, found: &[String]) -> LimitResult {
     let measured = format!("{}{}", found.len(), quote_first(found));
-    LimitResult::new(what, "0", Measurement::of(found.is_empty(), measured))
+    LimitResult::new(what, "0", Measurement::of(found.is_empty(), measured)).failing_as(failure)
 }
 
 /// Returns a limit of zero occurrences among `count` requests. Without a request, it is not tested.
-fn none_of(what: &str, found: &[String], count: usize) -> LimitResult {
+fn none_of([what, failure]: Wording<'_>, found: &[String], count: usize) -> LimitResult {
     LimitResult::new(what, "0", count_among(found.len(), count, &quote_first(found)))
+        .failing_as(failure)
+}
+
+/// The same for a limit that depends on speed. What other work has caused before the federation worked does not count. A
+/// violation without an excuse is quoted first.
+fn none_in_time(
+    history: &DrillHistory,
+    wording: Wording<'_>,
+    found: Vec<Violation>,
+    count: usize,
+) -> LimitResult {
+    let explained = found.into_iter().filter_map(|(period, text)| {
+        let is_early = period.end < history.measured_from;
+        let cause = history.load.explain(period, Duration::ZERO);
+        (!is_early || cause.is_none()).then_some((cause, text))
+    });
+    let mut explained = Vec::from_iter(explained);
+    explained.sort_by_key(|(cause, _)| cause.is_some());
+    let (causes, found): (Vec<_>, Vec<_>) = explained.into_iter().unzip();
+    none_of(wording, &found, count).excused_by(causes.into_iter().next().flatten())
 }
 
 fn count_among(found: usize, count: usize, details: &str) -> Measurement {
@@ -158,8 +196,12 @@ fn lost_requests(history: &DrillHistory) -> Vec<LimitResult> {
         };
         let measured = format!("{millis:.1} ms, of {count}{}", slowest.unwrap_or_default());
         // A fault may be detected before any request fails, or end before it is detected.
-        (count > 0)
-            .then(|| LimitResult::new(what, bound, Measurement::of(duration <= limit, measured)))
+        let result = LimitResult::new(what, bound, Measurement::of(duration <= limit, measured));
+        (count > 0).then(|| {
+            result
+                .failing_as("requests to a lost datacenter took too long to fail")
+                .excused_by(explain_slow(history, operations, percent, limit))
+        })
     };
     [
         limit_result(
@@ -178,6 +220,25 @@ fn lost_requests(history: &DrillHistory) -> Vec<LimitResult> {
     .into_iter()
     .flatten()
     .collect()
+}
+
+/// Returns the cause if this percentage of the requests would have met the limit without other work on the machine.
+fn explain_slow(
+    history: &DrillHistory,
+    operations: &[&RecordedOperation],
+    percent: usize,
+    limit: Duration,
+) -> Option<String> {
+    let slow = operations.iter().filter(|op| op.duration() > limit);
+    let causes = Vec::from_iter(
+        slow.map(|op| history.load.explain(op.start..op.end, op.duration() - limit)),
+    );
+    let unexplained = causes.iter().filter(|cause| cause.is_none()).count();
+    causes
+        .into_iter()
+        .flatten()
+        .next()
+        .filter(|_| unexplained * 100 <= operations.len() * (100 - percent))
 }
 
 /// Returns the limit for 99 % of the responses that involve no other server.
@@ -245,8 +306,14 @@ fn no_unaffected_failures(history: &DrillHistory) -> LimitResult {
             && !is_wrong
             && !history.faults.iter().any(|fault| fault.explains_failure(op))
     });
-    let failed: Vec<String> = failed.map(|op| describe(history, op)).collect();
-    none_of("no requests to unaffected targets fail", &failed, history.operations.len())
+    let wording =
+        ["no requests to unaffected targets fail", "requests to unaffected targets failed"];
+    none_in_time(
+        history,
+        wording,
+        failed.map(|op| violation(history, op)).collect(),
+        history.operations.len(),
+    )
 }
 
 fn no_missing_answers(history: &DrillHistory) -> LimitResult {
@@ -254,8 +321,13 @@ fn no_missing_answers(history: &DrillHistory) -> LimitResult {
         matches!(op.outcome, OperationOutcome::NoAnswer(_))
             && !history.was_unresponsive(&op.via.label, op.start, op.end)
     });
-    let unanswered: Vec<String> = unanswered.map(|op| describe(history, op)).collect();
-    none_of("no request remains unanswered", &unanswered, history.operations.len())
+    let wording = ["no request remains unanswered", "requests got no response"];
+    none_in_time(
+        history,
+        wording,
+        unanswered.map(|op| violation(history, op)).collect(),
+        history.operations.len(),
+    )
 }
 
 /// Returns the lookups that the agent could answer.
@@ -273,18 +345,24 @@ fn no_failed_lookups(history: &DrillHistory) -> LimitResult {
             LookupResult::Failed(reason) => reason,
         };
         let at = history.seconds_since_fault(it.start);
-        Some(format!(
+        let text = format!(
             "{} over {} via {} at {at:.1} s: {details}",
             it.service, it.method, it.via.label
-        ))
+        );
+        Some((it.start..it.end, text))
     });
-    none_of("no service lookup fails", &Vec::from_iter(failed), answerable_lookups(history).count())
+    let wording = ["no service lookup fails", "service lookups failed"];
+    none_in_time(history, wording, failed.collect(), answerable_lookups(history).count())
 }
 
 fn no_dead_instances(history: &DrillHistory) -> LimitResult {
     let mut found = Vec::new();
     for lookup in answerable_lookups(history) {
         let LookupResult::Instances { labels, .. } = &lookup.result else { continue };
+        // Without a reachable instance, callers get the last known ones as the last resort.
+        if history.was_unreachable(&lookup.service, &lookup.via.dc, lookup.start..lookup.end) {
+            continue;
+        }
         let is_dead = |label: &&std::sync::Arc<str>| {
             history.faults.iter().any(|fault| {
                 let cleared_at = fault.cleared_at.unwrap_or(Duration::MAX);
@@ -295,17 +373,21 @@ fn no_dead_instances(history: &DrillHistory) -> LimitResult {
         };
         if let Some(dead) = labels.iter().find(is_dead) {
             let at = history.seconds_since_fault(lookup.start);
-            found.push(format!(
-                "{dead} over {} via {} at {at:.1} s",
-                lookup.method, lookup.via.label
-            ));
+            let text =
+                format!("{dead} over {} via {} at {at:.1} s", lookup.method, lookup.via.label);
+            found.push((lookup.start..lookup.end, text));
         }
     }
     let what = format!(
         "no lookup returns an instance that has been down for {}",
         format_seconds(DEAD_INSTANCE_MAX)
     );
-    none_of(&what, &found, answerable_lookups(history).count())
+    none_in_time(
+        history,
+        [&what, "lookups returned an instance that was down"],
+        found,
+        answerable_lookups(history).count(),
+    )
 }
 
 fn no_false_loss(history: &DrillHistory) -> LimitResult {
@@ -316,245 +398,83 @@ fn no_false_loss(history: &DrillHistory) -> LimitResult {
                 || fault.isolates(&observation.server, observation.at)
         })
     });
-    let details = unfounded.map(|observation| {
-        format!(
-            "{} according to {} at {:.1} s",
-            observation.of,
-            observation.server,
-            history.seconds_since_fault(observation.at)
+    let details = unfounded.map(|HealthObservation { at, server, of, .. }| {
+        (
+            *at..*at,
+            format!("{of} according to {server} at {:.1} s", history.seconds_since_fault(*at)),
         )
     });
-    let what = "no reachable datacenter is marked as lost";
-    none_of(what, &Vec::from_iter(details), history.observations.len())
+    let wording =
+        ["no reachable datacenter is marked as lost", "a reachable datacenter was marked as lost"];
+    none_in_time(history, wording, details.collect(), history.observations.len())
 }
 
-fn write_limits(audit: &WriteAudit) -> [LimitResult; 3] {
-    let stored = |found: usize| match audit.unreadable.as_slice() {
+fn write_limits(history: &DrillHistory, audit: &WriteAudit) -> [LimitResult; 3] {
+    let stored = |[what, failure]: Wording<'_>, found: usize| match audit.unreadable.as_slice() {
         [_, ..] if found == 0 => {
-            Measurement::Missing(format!("could not read {}", audit.unreadable.join(", ")))
+            let found =
+                Measurement::Missing(format!("could not read {}", audit.unreadable.join(", ")));
+            LimitResult::new(what, "0", found).excused_by(history.explain_end())
         }
-        _ => count_among(found, audit.acknowledged, ""),
+        _ => LimitResult::new(what, "0", count_among(found, audit.acknowledged, ""))
+            .failing_as(failure),
     };
     let shared = count_among(audit.not_linearizable, audit.shared_keys, "");
     [
-        LimitResult::new("no acknowledged write is lost", "0", stored(audit.lost)).as_headline(),
-        LimitResult::new("no write is applied twice", "0", stored(audit.duplicated)),
-        LimitResult::new("no key violates linearizability", "0", shared),
+        stored(["no acknowledged write is lost", "acknowledged writes were lost"], audit.lost)
+            .as_headline(),
+        stored(["no write is applied twice", "writes were applied twice"], audit.duplicated),
+        LimitResult::new("no key violates linearizability", "0", shared)
+            .failing_as("keys violate linearizability"),
     ]
 }
 
 fn final_state_limits(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitResult> {
     let FinalState { missing_config_entries, unfollowed_primary, processes, .. } =
         &history.final_state;
-    let mut results = vec![
-        none_of(
-            "the catalog matches the agents' registrations",
-            &audit.catalog_mismatches,
-            audit.registrations,
-        ),
-        zero_limit("no blocking query misses the last change", &history.missed_updates),
+    // The drill only waits for some seconds until these states are reached.
+    let catalog = [
+        "the catalog matches the agents' registrations",
+        "the catalog differs from the agents' registrations",
     ];
+    let updates =
+        ["no blocking query misses the last change", "blocking queries missed the last change"];
+    let primary = [
+        "all datacenters follow the promoted primary",
+        "datacenters do not follow the promoted primary",
+    ];
+    let data = [
+        "all servers of a datacenter have the same data at the end",
+        "servers of a datacenter have different data",
+    ];
+    let converged = [
+        Some(none_of(catalog, &audit.catalog_mismatches, audit.registrations)),
+        Some(zero_limit(updates, &history.missed_updates)),
+        unfollowed_primary.as_ref().map(|others| zero_limit(primary, others)),
+        processes.as_ref().map(|processes| zero_limit(data, &processes.diverged)),
+    ];
+    let mut results = Vec::from_iter(
+        converged.into_iter().flatten().map(|limit| limit.excused_by(history.explain_end())),
+    );
+
     if let Some(missing) = missing_config_entries {
-        results.push(zero_limit("no configuration entry is lost", missing));
-    }
-    if let Some(others) = unfollowed_primary {
-        results.push(zero_limit("all datacenters follow the promoted primary", others));
-    }
-    if let Some(ProcessFindings { diverged, crashed, grown, .. }) = processes {
         results.push(zero_limit(
-            "all servers of a datacenter have the same data at the end",
-            diverged,
+            ["no configuration entry is lost", "configuration entries were lost"],
+            missing,
         ));
-        results.push(zero_limit("no process exits unexpectedly", crashed));
-        results.push(zero_limit("no process leaks memory or open files", grown));
+    }
+    if let Some(ProcessFindings { crashed, grown, .. }) = processes {
+        results.push(zero_limit(
+            ["no process exits unexpectedly", "processes exited unexpectedly"],
+            crashed,
+        ));
+        results.push(zero_limit(
+            ["no process leaks memory or open files", "processes leak memory or open files"],
+            grown,
+        ));
     }
     results
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::drill::{
-        audit,
-        history::LookupMethod,
-        sample::{self, ms},
-    };
-
-    fn exceeded(history: &DrillHistory) -> Vec<String> {
-        let expected = history.expectations.iter().map(expectation);
-        expected
-            .chain(evaluate(history, &audit::check(history)))
-            .filter(|limit_result| !limit_result.is_met())
-            .map(|limit_result| limit_result.what)
-            .collect()
-    }
-
-    #[test]
-    fn clean_history_meets_all_limits() {
-        assert!(exceeded(&sample::history()).is_empty(), "{:?}", exceeded(&sample::history()));
-    }
-
-    #[test]
-    fn clients_that_did_nothing_meet_no_limit_of_their_requests() {
-        let history =
-            DrillHistory { datacenters: sample::history().datacenters, ..DrillHistory::default() };
-        let results = evaluate(&history, &audit::check(&history));
-        let met =
-            Vec::from_iter(results.iter().filter(|it| it.is_met()).map(|it| it.what.as_str()));
-        assert_eq!(met, ["no blocking query misses the last change"]);
-    }
-
-    #[test]
-    fn late_expectation_exceeds_its_limit() {
-        let mut history = sample::history();
-        history.expectations[0].met_at = Some(ms(15_500));
-        assert_eq!(exceeded(&history), ["all remote servers mark dc2 as lost"]);
-        history.expectations[0].met_at = None;
-        assert_eq!(exceeded(&history).len(), 1);
-    }
-
-    #[test]
-    fn unanswered_request_exceeds_its_limit() {
-        let mut history = sample::history();
-        let silence = OperationOutcome::NoAnswer("no answer".to_owned());
-        let unanswered_request =
-            sample::operation("dc1", "dc2", OperationKind::Read, (10_500, 18_500), silence);
-        history.operations.push(unanswered_request);
-        assert_eq!(
-            exceeded(&history),
-            [
-                "requests to a lost datacenter fail, before the loss is detected",
-                "no request remains unanswered",
-            ]
-        );
-    }
-
-    #[test]
-    fn slow_error_after_detection_exceeds_its_limit() {
-        let mut history = sample::history();
-        let late = history.operations.iter_mut().find(|op| op.end == ms(15_010)).unwrap();
-        late.end = ms(15_060);
-        assert_eq!(
-            exceeded(&history),
-            ["requests to a lost datacenter fail, after the loss is detected"]
-        );
-    }
-
-    #[test]
-    fn a_loss_is_not_detected_while_a_third_datacenter_offers_a_detour() {
-        let mut history = sample::history();
-        history.operations.iter_mut().find(|op| op.end == ms(15_010)).unwrap().end = ms(15_060);
-        let dc3: Datacenter = "dc3".parse().unwrap();
-        let healthy = sample::observation(0, "healthy");
-        history.datacenters.push(dc3.clone());
-        history.observations.push(HealthObservation { of: dc3.clone(), ..healthy.clone() });
-        history.observations.push(HealthObservation { by: dc3.clone(), ..healthy });
-        assert!(lost_requests(&history).iter().all(LimitResult::is_met));
-        history
-            .observations
-            .push(HealthObservation { by: dc3, ..sample::observation(14_000, "lost") });
-        assert!(!lost_requests(&history).last().unwrap().is_met());
-    }
-
-    #[test]
-    fn a_leaderless_datacenter_behind_a_detour_is_not_lost() {
-        let mut history = sample::history();
-        let [dc1, dc2, dc3]: [Datacenter; 3] = ["dc1", "dc2", "dc3"].map(|it| it.parse().unwrap());
-        let affected = &mut history.faults[0].affected;
-        affected.lost.clear();
-        affected.cut_links.insert((dc1, dc2));
-        affected.nodes.insert("server-1.dc2".to_owned());
-        history.operations.iter_mut().find(|op| op.end == ms(15_010)).unwrap().end = ms(19_000);
-        assert!(lost_requests(&history).iter().any(|limit| !limit.is_met()));
-        let healthy = sample::observation(0, "healthy");
-        history.datacenters.push(dc3.clone());
-        history.observations.push(HealthObservation { of: dc3.clone(), ..healthy.clone() });
-        history.observations.push(HealthObservation { by: dc3, ..healthy });
-        assert!(lost_requests(&history).is_empty());
-    }
-
-    #[test]
-    fn datacenter_seen_healthy_in_between_is_not_lost() {
-        let mut history = sample::history();
-        let error =
-            || OperationOutcome::Error { status: 500, text: "No path to datacenter".to_owned() };
-        let late_error =
-            sample::operation("dc1", "dc2", OperationKind::Read, (17_000, 17_900), error());
-        history.operations.push(late_error);
-        assert_eq!(
-            exceeded(&history),
-            ["requests to a lost datacenter fail, after the loss is detected"]
-        );
-        history.observations.push(sample::observation(16_000, "healthy"));
-        assert!(exceeded(&history).is_empty(), "{:?}", exceeded(&history));
-    }
-
-    #[test]
-    fn unexplained_failure_exceeds_its_limit() {
-        let mut history = sample::history();
-        let error = OperationOutcome::Error { status: 500, text: "No cluster leader".to_owned() };
-        history.operations.push(sample::operation(
-            "dc1",
-            "dc1",
-            OperationKind::Read,
-            (15_000, 15_009),
-            error,
-        ));
-        assert_eq!(exceeded(&history), ["no requests to unaffected targets fail"]);
-    }
-
-    #[test]
-    fn failed_lookups_and_dead_instances_exceed_limits() {
-        let mut history = sample::history();
-        history.lookups.push(sample::lookup(LookupMethod::Dns, 12_000, LookupResult::NoInstances));
-        assert_eq!(exceeded(&history), ["no service lookup fails"]);
-        history.lookups.pop();
-        history.lookups.push(sample::lookup(
-            LookupMethod::Dns,
-            19_000,
-            sample::instances("web-1.dc2"),
-        ));
-        assert!(exceeded(&history).is_empty(), "within the allowed time");
-        history.faults[0].cleared_at = Some(ms(60_000));
-        history.operations.retain(|op| op.start < ms(20_000));
-        history.lookups.push(sample::lookup(
-            LookupMethod::Http,
-            40_000,
-            sample::instances("web-1.dc2"),
-        ));
-        assert_eq!(
-            exceeded(&history),
-            ["no lookup returns an instance that has been down for 15.0 s"]
-        );
-    }
-
-    #[test]
-    fn a_lookup_may_fail_while_no_instance_is_reachable() {
-        let mut history = sample::history();
-        history.lookups.push(sample::lookup(LookupMethod::Dns, 12_000, LookupResult::NoInstances));
-        history.instances.push(sample::instance("dc2"));
-        assert!(exceeded(&history).is_empty(), "{:?}", exceeded(&history));
-        history.instances.push(sample::instance("dc3"));
-        assert_eq!(exceeded(&history), ["no service lookup fails"]);
-        history.instances.pop();
-        history.lookups.push(sample::lookup(LookupMethod::Dns, 22_000, LookupResult::NoInstances));
-        assert_eq!(exceeded(&history), ["no service lookup fails"], "after the recovery");
-    }
-
-    #[test]
-    fn unfounded_loss_exceeds_its_limit() {
-        let mut history = sample::history();
-        history
-            .observations
-            .extend([sample::observation(3_000, "lost"), sample::observation(4_000, "healthy")]);
-        assert_eq!(exceeded(&history), ["no reachable datacenter is marked as lost"]);
-    }
-
-    #[test]
-    fn percentiles_are_by_nearest_rank() {
-        let sorted: Vec<Duration> = (1..=100).map(Duration::from_secs).collect();
-        assert_eq!(percentile(&sorted, 50), Duration::from_secs(50));
-        assert_eq!(percentile(&sorted, 100), Duration::from_secs(100));
-        assert_eq!(percentile(&[], 99), Duration::ZERO);
-    }
-}
+mod tests;

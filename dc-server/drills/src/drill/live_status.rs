@@ -10,14 +10,13 @@ use std::{
     time::Duration,
 };
 
-use answers::{OpenEnum, status::Health};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use topology::Datacenter;
 
 use crate::drill::history::{
-    AgentEndpoint, HealthObservation, LockHolding, LookupMethod, OperationKind, OperationOutcome,
-    RecordedOperation, ServiceLookup,
+    AgentEndpoint, LockHolding, LookupMethod, OperationKind, OperationOutcome, RecordedOperation,
+    ServiceLookup,
 };
 
 /// Request counters of a datacenter.
@@ -32,9 +31,6 @@ struct RequestCounts {
 /// Agent, service and lookup method.
 type LookupKey = (String, Arc<str>, LookupMethod);
 
-/// A server, and the datacenter whose health it reports.
-type ObservationKey = (Arc<str>, Datacenter);
-
 /// Datacenter and key.
 type LockKey = (Datacenter, &'static str);
 
@@ -46,8 +42,8 @@ pub struct LiveStatus {
     last_change: AtomicU64,
     lookups: Mutex<BTreeMap<LookupKey, Option<SuccessStreak>>>,
     locks: Mutex<BTreeMap<LockKey, LockStatus>>,
-    /// Health of each datacenter as reported by each server, and since when.
-    observed_health: Mutex<BTreeMap<ObservationKey, (Duration, OpenEnum<Health>)>>,
+    /// When a request or a lookup last failed, and which one.
+    last_failure: Mutex<Option<(Duration, String)>>,
     /// Links between datacenters that drop all packets.
     cut_links: ArcSwap<BTreeSet<(Datacenter, Datacenter)>>,
 }
@@ -80,6 +76,11 @@ impl LiveStatus {
         let Some(counts) = self.counts.get(&operation.to) else { return };
         let which = if operation.succeeded() { &counts.answers } else { &counts.errors };
         which.fetch_add(1, Ordering::Relaxed);
+        if !operation.succeeded() {
+            let what =
+                format!("a request via {} to {} has failed", operation.via.label, operation.to);
+            *self.last_failure.lock() = Some((operation.end, what));
+        }
         // An agent accepts registrations without its servers.
         let is_local =
             matches!(operation.kind, OperationKind::Register | OperationKind::Deregister);
@@ -126,7 +127,7 @@ impl LiveStatus {
     }
 
     /// Returns since when clients hold all locks of a datacenter, or the locks without a holder.
-    pub fn locks_held_since(&self, dc: &Datacenter) -> Result<Duration, Vec<String>> {
+    pub fn locks_held_since(&self, dc: &Datacenter) -> Result<Duration, String> {
         let locks = self.locks.lock();
         let locks = locks.iter().filter(|((owner, _), _)| owner == dc);
         latest_or_missing(locks.map(|((_, key), lock)| {
@@ -144,6 +145,13 @@ impl LiveStatus {
     }
 
     pub fn record_lookup(&self, lookup: &ServiceLookup) {
+        if !lookup.reached_instance() {
+            let what = format!(
+                "a lookup of {} via {} has reached no instance",
+                lookup.service, lookup.via.label
+            );
+            *self.last_failure.lock() = Some((lookup.end, what));
+        }
         let key = (lookup.via.label.clone(), lookup.service.clone(), lookup.method);
         let mut lookups = self.lookups.lock();
         let streak = lookups.entry(key).or_default();
@@ -151,9 +159,9 @@ impl LiveStatus {
         *streak = lookup.reached_instance().then_some(SuccessStreak { since, last: lookup.start });
     }
 
-    pub fn record_observation(&self, observation: &HealthObservation) {
-        let key = (observation.server.clone(), observation.of.clone());
-        self.observed_health.lock().insert(key, (observation.at, observation.health.clone()));
+    /// Describes the last request or lookup that has failed, unless that was before a time.
+    pub fn failure_since(&self, since: Duration) -> Option<String> {
+        self.last_failure.lock().clone().filter(|(at, _)| *at >= since).map(|(_, what)| what)
     }
 
     /// Returns since when every service resolves at all agents accepted by `counts`, considering
@@ -162,33 +170,13 @@ impl LiveStatus {
         &self,
         from: Duration,
         counts: impl Fn(&str) -> bool,
-    ) -> Result<Duration, Vec<String>> {
+    ) -> Result<Duration, String> {
         let lookups = self.lookups.lock();
         let relevant = lookups.iter().filter(|((agent, ..), _)| counts(agent));
         latest_or_missing(relevant.map(|((agent, service, method), streak)| {
             let streak = streak.filter(|streak| streak.last >= from);
             let missing = || format!("{service} via {agent} over {method}");
             streak.map(|streak| streak.since.max(from)).ok_or_else(missing)
-        }))
-    }
-
-    /// Returns since when all servers accepted by `counts` report one of these health values. On
-    /// failure, returns the deviating servers.
-    pub fn health_since(
-        &self,
-        of: &Datacenter,
-        accepted: &[Health],
-        counts: impl Fn(&str) -> bool,
-    ) -> Result<Duration, Vec<String>> {
-        let observed = self.observed_health.lock();
-        let observations =
-            observed.iter().filter(|((server, subject), _)| subject == of && counts(server));
-        latest_or_missing(observations.map(|((server, _), (since, health))| {
-            if accepted.iter().any(|state| health == state) {
-                Ok(*since)
-            } else {
-                Err(format!("{of} is {health} according to {server}"))
-            }
         }))
     }
 }
@@ -212,7 +200,7 @@ fn micros(time: Duration) -> u64 {
 /// Returns the latest time, or everything that is missing.
 fn latest_or_missing(
     all: impl Iterator<Item = Result<Duration, String>>,
-) -> Result<Duration, Vec<String>> {
+) -> Result<Duration, String> {
     let mut last = Duration::ZERO;
     let mut missing = Vec::new();
     for one in all {
@@ -221,7 +209,7 @@ fn latest_or_missing(
             Err(what) => missing.push(what),
         }
     }
-    if missing.is_empty() { Ok(last) } else { Err(missing) }
+    if missing.is_empty() { Ok(last) } else { Err(missing.join(", ")) }
 }
 
 #[cfg(test)]
@@ -240,7 +228,7 @@ mod tests {
         let since_when = |from| status.services_reachable_since(ms(from), |_| true);
         record(1_000, sample::instances("web-1.dc1"));
         assert_eq!(since_when(900), Ok(ms(1_005)));
-        assert_eq!(since_when(2_000), Err(vec!["web via server-1.dc1 over DNS".to_owned()]));
+        assert_eq!(since_when(2_000), Err("web via server-1.dc1 over DNS".to_owned()));
         record(3_000, sample::instances("web-1.dc1"));
         assert_eq!(since_when(2_000), Ok(ms(2_000)), "never interrupted");
         record(4_000, LookupResult::NoInstances);

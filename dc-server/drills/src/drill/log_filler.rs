@@ -16,7 +16,7 @@ use crate::{
 const WRITES_MAX: usize = 16;
 
 /// Adds this many entries to the log of each datacenter.
-pub(super) async fn fill(http: &HttpClient, targets: &DrillTargets, entries: u32) {
+pub(crate) async fn fill(http: &HttpClient, targets: &DrillTargets, entries: u32) {
     let datacenters = targets.datacenters();
     join_all(datacenters.iter().map(|dc| fill_datacenter(http, targets, dc, entries))).await;
 }

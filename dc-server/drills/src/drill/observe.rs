@@ -1,43 +1,18 @@
-//! Observes a federation from outside during a drill.
+//! Reads the leader and the data of a datacenter from outside.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddrV4,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, net::SocketAddrV4, sync::Arc, time::Duration};
 
-use answers::{
-    OpenEnum,
-    catalog::CatalogEntry,
-    kv::KvEntry,
-    status::{FederationStatus, Health},
-};
+use answers::{catalog::CatalogEntry, kv::KvEntry};
 use api::drill::{KEY_PREFIX, TEST_SERVICE};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::Deserialize;
-use tokio::{
-    task::JoinSet,
-    time::{Instant, sleep},
-};
-use topology::{Datacenter, NodeRole};
+use tokio::time::{Instant, sleep};
+use topology::Datacenter;
 
 use crate::{
-    drill::{
-        history::{AgentEndpoint, DrillHistory, HealthObservation},
-        workload::{ClientContext, DrillTargets},
-    },
-    http_client::HttpClient,
-    processes::layout::NodeLayout,
+    drill::history::AgentEndpoint, http_client::HttpClient, processes::layout::NodeLayout,
 };
 
-/// How long a blocking query waits for a change.
-const QUERY_WAIT: Duration = Duration::from_secs(5);
-
-/// Added to the wait for the timeout of a blocking query.
-const ANSWER_GRACE: Duration = Duration::from_secs(1);
-
-/// Pause after a failed request, which limits the resolution of observations after a restart.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -45,88 +20,6 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Endpoints that return the complete replicated state of a server: keys, checks and services.
 const STATE_PATHS: [&str; 3] =
     ["/v1/kv/?recurse&stale", "/v1/health/state/any?stale", "/v1/catalog/services?stale"];
-
-/// Returns the health of the other datacenters, as the answering server sees it.
-pub(crate) fn remote_health(status: FederationStatus) -> Vec<(Datacenter, OpenEnum<Health>)> {
-    let remote = status.datacenters.into_iter().filter(|dc| !dc.own);
-    remote.filter_map(|dc| Some((Datacenter::new(dc.name).ok()?, dc.health))).collect()
-}
-
-/// Starts to watch the federation status on every server.
-pub(super) fn watch_health(
-    clients: &mut JoinSet<DrillHistory>,
-    context: &ClientContext,
-    targets: &DrillTargets,
-) {
-    for server in targets.agents.iter().filter(|agent| agent.role == NodeRole::Server) {
-        let context = context.clone();
-        let server = server.clone();
-        let health = BTreeMap::new();
-        let observations = Vec::new();
-        clients.spawn(HealthObserver { context, server, health, observations }.run());
-    }
-}
-
-struct HealthObserver {
-    context: ClientContext,
-    server: Arc<AgentEndpoint>,
-    health: BTreeMap<Datacenter, OpenEnum<Health>>,
-    observations: Vec<HealthObservation>,
-}
-
-impl HealthObserver {
-    async fn run(mut self) -> DrillHistory {
-        let mut stopped = self.context.stopped.clone();
-        tokio::select! {
-            biased;
-            _ = stopped.wait_for(|stop| *stop) => (),
-            () = self.watch() => (),
-        }
-        DrillHistory { observations: self.observations, ..DrillHistory::default() }
-    }
-
-    async fn watch(&mut self) {
-        let mut index = 0;
-        loop {
-            match self.query(index).await {
-                Some((next, status)) => {
-                    index = next;
-                    for (dc, health) in remote_health(status) {
-                        self.record(dc, health);
-                    }
-                }
-                None => {
-                    index = 0;
-                    let unknown: Vec<Datacenter> = self.health.keys().cloned().collect();
-                    unknown
-                        .into_iter()
-                        .for_each(|dc| self.record(dc, OpenEnum::Known(Health::Unknown)));
-                    sleep(RETRY_INTERVAL).await;
-                }
-            }
-        }
-    }
-
-    async fn query(&self, index: u64) -> Option<(u64, FederationStatus)> {
-        let path = format!("/v1/federation/status?index={index}&wait={}s", QUERY_WAIT.as_secs());
-        let timeout = QUERY_WAIT + ANSWER_GRACE;
-        let answer = self.context.http.get(self.server.http, &path, timeout).await.ok()?;
-        Some((answer.number("x-consul-index")?, answer.json()?))
-    }
-
-    fn record(&mut self, of: Datacenter, health: OpenEnum<Health>) {
-        if self.health.get(&of) == Some(&health) {
-            return;
-        }
-        self.health.insert(of.clone(), health.clone());
-        let server = self.server.label.as_str().into();
-        let by = self.server.dc.clone();
-        let at = self.context.start.elapsed();
-        let observation = HealthObservation { at, server, by, of, health };
-        self.context.live.record_observation(&observation);
-        self.observations.push(observation);
-    }
-}
 
 /// Returns the name of a datacenter's leader, found by its address.
 pub async fn leader(http: &HttpClient, servers: &[&NodeLayout]) -> Option<String> {

@@ -135,8 +135,11 @@ pub(crate) fn history() -> DrillHistory {
             affected,
         }],
         expectations: vec![ExpectationResult {
-            what: "all remote servers mark dc2 as lost".to_owned(),
-            figure: "detection_seconds",
+            state: super::script::ExpectedState::Health(
+                "dc2".parse().unwrap(),
+                vec![answers::status::Health::Lost],
+            )
+            .describe(),
             since: ms(10_000),
             limit: ms(5_000),
             met_at: Some(ms(13_000)),

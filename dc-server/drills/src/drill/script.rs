@@ -28,6 +28,7 @@
 //!
 //! Parsing is a function of the text and the plan.
 
+mod description;
 mod fault;
 mod node_selector;
 mod observation;
@@ -48,7 +49,9 @@ use topology::{
 
 use crate::{drill::history::SkippedStep, processes::faults::FaultKind};
 
+pub(crate) use self::description::RECOVERY_FIGURE;
 pub use self::{
+    description::StateDescription,
     fault::{DrillFault, Flapping},
     node_selector::{DatacenterInventory, NodeSelection, NodeSelector},
     observation::CallerLimits,
@@ -160,6 +163,8 @@ pub enum ExpectedState {
     AcceptsWrites(Datacenter),
     /// All datacenters without a fault accept configuration entries.
     AcceptsEntries,
+    /// The drill has made this datacenter the primary one, and all datacenters without a fault accept configuration entries.
+    Promoted(Datacenter),
     /// Clients hold all locks of a datacenter.
     LocksHeld(Datacenter),
     /// All agents report this state of a datacenter's drain.
@@ -437,50 +442,12 @@ impl fmt::Display for DrillStep {
             Self::Run(time) => write!(f, "run for {}", primitives::duration::format(*time)),
             Self::Inject(fault) => write!(f, "{fault}"),
             Self::Expect(expectation) => {
-                write!(f, "expect that {}", expectation.state.describe().0)
+                write!(f, "expect that {}", expectation.state.describe().what)
             }
             Self::Observe(limits) => write!(f, "observe the callers in {}", limits.callers),
             Self::Recover(Some(kind)) => write!(f, "recover {kind}"),
             Self::Recover(None) => f.write_str("recover all"),
             Self::Promote { dc, .. } => write!(f, "promote {dc}"),
-        }
-    }
-}
-
-impl ExpectedState {
-    /// Returns the state in words, and the name of the figure for its time.
-    pub(crate) fn describe(&self) -> (String, &'static str) {
-        match self {
-            Self::Health(dc, accepted) => (
-                format!("all remote servers mark {dc} as {}", join_names(accepted, " or ")),
-                if *accepted == [Health::Lost] { "detection_seconds" } else { "verdict_seconds" },
-            ),
-            Self::AcceptsWrites(dc) => {
-                (format!("{dc} acknowledges writes again"), "writes_seconds")
-            }
-            Self::AcceptsEntries => (
-                "all unaffected datacenters accept configuration entries".to_owned(),
-                "entries_seconds",
-            ),
-            Self::LocksHeld(dc) => (format!("clients hold all locks of {dc}"), "locks_seconds"),
-            Self::Drain(dc, state) => {
-                (format!("all agents report that {dc} is {state}"), "drain_seconds")
-            }
-            Self::PathBlocked(dc) => (
-                format!("{dc} cannot be lost or drained, because a path fails"),
-                "readiness_seconds",
-            ),
-            Self::MovedBack(dc) => {
-                (format!("all lookups in {dc} have moved back"), "return_seconds")
-            }
-            Self::ServicesReachable => (
-                "every service resolves again from every reachable agent".to_owned(),
-                "failover_seconds",
-            ),
-            Self::LeavesRenewed => (
-                "all sidecars present certificates of the active root".to_owned(),
-                "renewal_seconds",
-            ),
         }
     }
 }

@@ -39,6 +39,7 @@ pub struct RunMetadata {
     pub environment: String,
     /// RFC 3339.
     pub began: String,
+    pub operator: String,
     pub seed: u64,
 }
 
@@ -50,23 +51,34 @@ pub fn report(metadata: RunMetadata, history: &DrillHistory) -> DrillReport {
         series: series(history),
         ..outline(metadata, history)
     };
-    report.add_limits(step_limits(history).chain(limits::evaluate(history, &audit)));
+    // Only the drill of an application tells two kinds of limits apart.
+    report.add_limits(
+        step_limits(history)
+            .map(|limit| LimitResult { is_about_causeway: false, ..limit })
+            .chain(limits::evaluate(history, &audit)),
+    );
     report.findings = audit.findings;
     report
 }
 
 /// Returns the report of a drill that has ended without a result. It replaces the files of an earlier run, which CI
-/// would otherwise read.
-pub fn without_result(metadata: RunMetadata, reason: String) -> DrillReport {
+/// would otherwise read. `cause` says how other work on the machine explains that.
+pub fn without_result(metadata: RunMetadata, reason: String, cause: Option<String>) -> DrillReport {
     let mut report = outline(metadata, &DrillHistory::default());
-    report.add_limits([LimitResult::new(COMPLETION_LIMIT, "runs", Measurement::Missing(reason))]);
+    report
+        .add_limits([LimitResult::new(COMPLETION_LIMIT, "runs", Measurement::Missing(reason))
+            .excused_by(cause)]);
     report
 }
 
 /// Returns the results of the expectations, and of the steps that could not be run.
 pub(crate) fn step_limits(history: &DrillHistory) -> impl Iterator<Item = LimitResult> {
     let skipped = history.skipped_steps.iter().map(SkippedStep::limit);
-    history.expectations.iter().map(limits::expectation).chain(skipped)
+    history
+        .expectations
+        .iter()
+        .map(|expectation| limits::expectation(history, expectation))
+        .chain(skipped)
 }
 
 /// Returns what does not depend on the clients of the drill: the faults and the health. It has no limits yet.
@@ -77,7 +89,7 @@ pub(crate) fn outline(metadata: RunMetadata, history: &DrillHistory) -> DrillRep
         what: fault.what.clone(),
         ..FaultSpan::default()
     });
-    let RunMetadata { drill, about, plan, environment, began, seed } = metadata;
+    let RunMetadata { drill, about, plan, environment, began, operator, seed } = metadata;
     DrillReport {
         drill,
         about,
@@ -85,8 +97,9 @@ pub(crate) fn outline(metadata: RunMetadata, history: &DrillHistory) -> DrillRep
         environment,
         began,
         version: VERSION.to_owned(),
+        operator,
         seed,
-        figures: expectation_figures(history),
+        figures: common_figures(history),
         timeline: timeline(history),
         faults: faults.collect(),
         verdicts: verdicts(history),
@@ -94,12 +107,18 @@ pub(crate) fn outline(metadata: RunMetadata, history: &DrillHistory) -> DrillRep
     }
 }
 
-fn expectation_figures(history: &DrillHistory) -> BTreeMap<String, f64> {
+fn common_figures(history: &DrillHistory) -> BTreeMap<String, f64> {
     let mut figures: BTreeMap<String, f64> = BTreeMap::new();
+    figures.extend(history.rate.map(|rate| ("operations_per_second".to_owned(), rate.into())));
+    let stalled = history.load.stalled_time();
+    figures.extend(
+        (!stalled.is_zero())
+            .then(|| ("stalled_by_other_work_seconds".to_owned(), stalled.as_secs_f64())),
+    );
     for expectation in &history.expectations {
         if let Some(met_at) = expectation.met_at {
             let duration = met_at.saturating_sub(expectation.since).as_secs_f64();
-            let worst = figures.entry(expectation.figure.to_owned()).or_default();
+            let worst = figures.entry(expectation.state.figure.to_owned()).or_default();
             *worst = worst.max(duration);
         }
     }
@@ -107,7 +126,7 @@ fn expectation_figures(history: &DrillHistory) -> BTreeMap<String, f64> {
 }
 
 fn figures(history: &DrillHistory) -> BTreeMap<String, f64> {
-    let mut figures = expectation_figures(history);
+    let mut figures = common_figures(history);
     let first_fault = history.first_fault_at();
     let mut count = |name: String, failed: bool| {
         *figures.entry(name).or_default() += f64::from(u8::from(failed));
@@ -132,7 +151,8 @@ fn figures(history: &DrillHistory) -> BTreeMap<String, f64> {
         }
     }
     if let Some((_, outage)) = limits::proxies::longest_outage(history) {
-        figures.insert("proxy_outage_seconds".to_owned(), outage.as_secs_f64());
+        figures
+            .insert("proxy_outage_seconds".to_owned(), (outage.end - outage.start).as_secs_f64());
     }
     if !history.lookups.is_empty() {
         figures
@@ -194,7 +214,7 @@ fn timeline(history: &DrillHistory) -> Vec<DrillEvent> {
     }
     for expectation in &history.expectations {
         if let Some(met_at) = expectation.met_at {
-            add(met_at, EventKind::Seen, "clients", expectation.what.clone());
+            add(met_at, EventKind::Seen, "clients", expectation.state.what.clone());
         }
     }
     for (at, who, what) in lock_changes(history) {

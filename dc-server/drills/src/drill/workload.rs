@@ -25,7 +25,10 @@ mod watchers;
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -42,17 +45,12 @@ use crate::{
         history::{AgentEndpoint, DrillHistory, OperationOutcome},
         linearizable,
         live_status::LiveStatus,
-        observe,
     },
     http_client::{HttpAnswer, HttpClient, HttpError},
     processes::{progress::ProgressReporter, proxies::UpstreamRoute},
 };
 
 const CLIENTS_PER_PAIR: usize = 2;
-
-/// Interval between requests of all key clients together. 250 requests per second leave a machine
-/// with two processors enough capacity for a dozen agents.
-pub const REQUEST_INTERVAL: Duration = Duration::from_millis(4);
 
 /// Timeout of a request. A write that is in the log when the quorum is lost fails at the agent's deadline
 /// of ten seconds; a longer wait means that it hangs.
@@ -144,7 +142,7 @@ impl ClientContext {
 #[derive(Debug)]
 pub struct DrillWorkload {
     clients: JoinSet<DrillHistory>,
-    datacenters: Vec<Datacenter>,
+    rate: Arc<AtomicU32>,
     calls: linearizable::CallHistory,
     stop: watch::Sender<bool>,
     pub live: Arc<LiveStatus>,
@@ -153,16 +151,16 @@ pub struct DrillWorkload {
 }
 
 impl DrillWorkload {
-    /// Starts all clients, and the observers of the servers. `every` is the interval between
-    /// requests of all key clients together.
+    /// Starts all clients. The key clients together start `rate` operations per second.
     pub fn start(
         http: &HttpClient,
         targets: &DrillTargets,
-        every: Duration,
+        live: Arc<LiveStatus>,
+        rate: u32,
         progress: &dyn ProgressReporter,
     ) -> Self {
         let datacenters = targets.datacenters();
-        let live = Arc::new(LiveStatus::new(&datacenters));
+        let rate = Arc::new(AtomicU32::new(rate));
         let start = Instant::now();
         let (stop, stopped) = watch::channel(false);
         let calls = linearizable::CallHistory::default();
@@ -178,11 +176,11 @@ impl DrillWorkload {
         let direct = datacenters.iter().filter(|dc| !targets.indirect.contains(dc));
         let pairs = direct.flat_map(|from| datacenters.iter().map(move |to| (from, to)));
         let pairs: Vec<_> = pairs.flat_map(|pair| [pair; CLIENTS_PER_PAIR]).collect();
-        let every = every * u32::try_from(pairs.len()).unwrap_or(u32::MAX);
+        let count = pairs.len();
         for (number, (from, to)) in pairs.into_iter().enumerate() {
             let client =
                 keys::KeyClient::new(context.clone(), targets.agents_in(from), to.clone(), number);
-            clients.spawn(client.run(every));
+            clients.spawn(client.run(count, rate.clone()));
         }
         for dc in &datacenters {
             lookups::start(&mut clients, &context, targets, dc);
@@ -201,28 +199,26 @@ impl DrillWorkload {
             progress.step(&format!("clients call {} upstreams of sidecars", targets.routes.len()));
         }
         callers::start(&mut clients, &context, targets);
-        observe::watch_health(&mut clients, &context, targets);
-        Self { clients, datacenters, calls, stop, live, start }
+        Self { clients, rate, calls, stop, live, start }
     }
 
-    /// Stops the clients after their current requests and returns all that they have recorded.
-    pub async fn stop(self) -> DrillHistory {
-        let datacenters = self.datacenters;
-        let ended = self.start.elapsed();
-        let mut history = DrillHistory { datacenters, ended, ..DrillHistory::default() };
+    pub fn set_rate(&self, rate: u32) {
+        self.rate.store(rate, Ordering::Relaxed);
+    }
+
+    /// Stops the clients after their current requests, and adds all that they have recorded to a history.
+    pub async fn stop(&mut self, history: &mut DrillHistory) {
         self.stop.send_replace(true);
-        for part in self.clients.join_all().await {
+        for part in std::mem::take(&mut self.clients).join_all().await {
             history.operations.extend(part.operations);
             history.lookups.extend(part.lookups);
             history.proxy_clients.extend(part.proxy_clients);
             history.caller_requests.extend(part.caller_requests);
             history.locks.extend(part.locks);
             history.holder_requests.extend(part.holder_requests);
-            history.observations.extend(part.observations);
             history.missed_updates.extend(part.missed_updates);
         }
         history.shared_keys = self.calls.calls();
-        history
     }
 }
 

@@ -1,10 +1,7 @@
 //! Runs a plan in containers, with Docker Compose and the files rendered by `compose`.
 //!
-//! Docker has no commands for some faults. They are injected from the host, which needs root: full
-//! disks through process limits ([`super::process`]), cut links through neighbour entries
-//! ([`partitions`]).
-
-mod partitions;
+//! Docker has no commands for full disks and for a lack of descriptors. These faults are injected from the host through
+//! process limits ([`super::process`]), which needs root.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{io::AsyncWriteExt, process::Command, time::timeout};
+use tokio::{process::Command, time::timeout};
 
 use crate::processes::{error::ProcessesError, layout::FederationLayout, run_dir};
 
@@ -44,9 +41,13 @@ const CLEANUP_COMMANDS: [(&[&str], &[&str]); 3] = [
 
 /// A container ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct NodeContainer(String);
+pub(crate) struct NodeContainer(String);
 
 impl NodeContainer {
+    pub(crate) fn id(&self) -> &str {
+        &self.0
+    }
+
     /// Returns the command that starts the container and exits with it.
     pub(super) fn start(&self) -> Command {
         let mut command = Command::new(ENGINE);
@@ -69,7 +70,7 @@ impl NodeContainer {
     }
 
     /// Returns the PID of the main process on this machine, while it runs.
-    pub(super) async fn process(&self) -> Option<u32> {
+    pub(crate) async fn process(&self) -> Option<u32> {
         let mut inspect = Command::new(ENGINE);
         let id = run_command(inspect.args(["inspect", "--format", "{{.State.Pid}}", &self.0]))
             .await
@@ -149,6 +150,10 @@ impl ComposeProject {
         service.and_then(|service| self.containers.get(&service)).ok_or_else(unknown)
     }
 
+    pub(super) fn ids(&self) -> impl Iterator<Item = String> {
+        self.containers.values().map(|container| container.0.clone())
+    }
+
     /// Removes containers, volumes, networks and the image.
     pub(super) async fn remove(&self) -> Result<(), ProcessesError> {
         self.compose(&["down", "--volumes", "--rmi", "all"]).await
@@ -213,25 +218,11 @@ pub(crate) async fn docker<'a>(args: impl IntoIterator<Item = &'a str>) -> io::R
     run_command(Command::new(ENGINE).args(args)).await
 }
 
-/// Runs a command and returns its output.
+/// Runs a command and returns its output, or an error with its last error messages. Ctrl-C in the terminal does not interrupt it.
 pub(crate) async fn run_command(command: &mut Command) -> io::Result<String> {
-    run_with_input(command, "").await
-}
-
-/// Runs a command with input and returns its output, or an error with its last error messages.
-/// Ctrl-C in the terminal does not interrupt it.
-async fn run_with_input(command: &mut Command, input: &str) -> io::Result<String> {
     let name = command.as_std().get_program().to_string_lossy().into_owned();
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command.process_group(0).kill_on_drop(true);
-    let run = async {
-        let mut child = command.spawn()?;
-        if let Some(mut stdin) = child.stdin.take() {
-            stdin.write_all(input.as_bytes()).await?;
-        }
-        child.wait_with_output().await
-    };
-    let output = timeout(COMMAND_TIMEOUT, run).await.unwrap_or_else(|_| {
+    command.stdin(Stdio::null()).process_group(0).kill_on_drop(true);
+    let output = timeout(COMMAND_TIMEOUT, command.output()).await.unwrap_or_else(|_| {
         Err(io::Error::new(io::ErrorKind::TimedOut, format!("timed out after {COMMAND_TIMEOUT:?}")))
     });
     let output =

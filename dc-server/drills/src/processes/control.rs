@@ -19,7 +19,9 @@ use topology::Datacenter;
 use crate::demo_service::faults::{FAULTS_PATH, FaultChange, caller_path};
 use crate::http_client::{HttpClient, ensure_success};
 use crate::processes::{
-    LocalFederation, ManagedProcess, Platform, TERMINATE_TIMEOUT, credentials,
+    LocalFederation, ManagedProcess, Platform, TERMINATE_TIMEOUT,
+    containers::NodeContainer,
+    credentials,
     error::ProcessesError,
     loopback,
     process::{ChildProcess, ProgramSpec},
@@ -27,7 +29,7 @@ use crate::processes::{
     state::RunState,
 };
 
-/// Timeout for a restarted node to become ready, before the next one is restarted.
+/// Timeout for a restarted node to accept requests.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -46,6 +48,22 @@ impl LocalFederation {
     /// Returns the labels of all processes, including stopped ones.
     pub fn labels(&self) -> BTreeSet<String> {
         self.processes.iter().map(|managed| managed.program.label.clone()).collect()
+    }
+
+    /// Returns the IDs of the containers; none if the nodes are processes.
+    pub(crate) fn container_ids(&self) -> Vec<String> {
+        let Platform::Containers(project) = &self.platform else { return Vec::new() };
+        project.ids().collect()
+    }
+
+    /// Returns the container of a node, unless the drill has stopped it.
+    pub(crate) fn running_container(&self, label: &str) -> Option<&NodeContainer> {
+        self.processes
+            .iter()
+            .find(|managed| managed.program.label == label)?
+            .process
+            .as_ref()?
+            .container()
     }
 
     /// Sends SIGKILL to these, all at once. Stopped ones are ignored.
@@ -82,35 +100,15 @@ impl LocalFederation {
         outdated.filter(|label| labels.contains(*label)).cloned().collect()
     }
 
-    /// Restarts these one by one, each after all nodes are ready.
-    pub async fn restart(
+    /// Stops these, so that they start with the current version.
+    pub async fn stop_for_upgrade(
         &mut self,
-        http: &HttpClient,
-        labels: &BTreeSet<String>,
-    ) -> Result<(), ProcessesError> {
-        for label in labels {
-            let one = BTreeSet::from([label.clone()]);
-            self.terminate(&one).await?;
-            self.start_stopped(&one)?;
-            // Missing nodes are reported by the limits.
-            let deadline = Instant::now() + RESTART_TIMEOUT;
-            while Instant::now() < deadline && self.not_ready(http).await.is_some() {
-                sleep(POLL_INTERVAL).await;
-            }
-        }
-        Ok(())
-    }
-
-    /// Restarts these one by one with the current version.
-    pub async fn upgrade(
-        &mut self,
-        http: &HttpClient,
         labels: &BTreeSet<String>,
     ) -> Result<(), ProcessesError> {
         for managed in select(&mut self.processes, labels)? {
             managed.outdated = false;
         }
-        self.restart(http, labels).await
+        self.terminate(labels).await
     }
 
     /// Turns maintenance mode on or off.
@@ -238,7 +236,7 @@ impl LocalFederation {
         if matches!(self.platform, Platform::Containers(_)) {
             return Err(ProcessesError::Unsupported("addresses of containers cannot be changed"));
         }
-        if self.links.is_some() {
+        if self.relay.is_some() {
             let reason = "addresses cannot be changed while packets between nodes are relayed";
             return Err(ProcessesError::Unsupported(reason));
         }

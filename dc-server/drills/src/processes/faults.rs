@@ -1,7 +1,6 @@
 //! The kinds of faults that can be injected into a running plan: one description for each.
 //!
-//! Faults in links have further parameters, so they are injected with
-//! [`LocalFederation::set_links`].
+//! Faults in links have further parameters, so the target of a drill applies them itself.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +30,7 @@ pub struct FaultKind {
     /// Returns why it cannot be injected into a federation that is started like this.
     pub check: fn(&LaunchConfig) -> Result<(), String>,
     pub inject: FaultAction,
-    /// `None`: the fault is over when it was injected.
+    /// `None`: the fault ends by itself.
     pub clear: Option<FaultAction>,
 }
 
@@ -84,6 +83,12 @@ pub enum FaultScope {
     Links,
 }
 
+impl FaultScope {
+    pub fn is_one_by_one(self) -> bool {
+        matches!(self, Self::EachNode | Self::EachOutdatedNode)
+    }
+}
+
 /// What may happen to requests to the affected nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultEffect {
@@ -108,6 +113,8 @@ pub enum LookupEffect {
     Brief,
 }
 
+const NO_ACTION: FaultAction = |_, _, _| Box::pin(ready(Ok(())));
+
 /// What most kinds have in common. Each kind replaces the name.
 const NODE_FAULT: FaultKind = FaultKind {
     name: FaultName::Kill,
@@ -116,7 +123,7 @@ const NODE_FAULT: FaultKind = FaultKind {
     lookups: LookupEffect::Loss,
     needs_processes: false,
     check: |_| Ok(()),
-    inject: |_, _, _| Box::pin(ready(Ok(()))),
+    inject: NO_ACTION,
     clear: None,
 };
 
@@ -177,7 +184,8 @@ const FAULT_KINDS: &[FaultKind] = &[
     FaultKind {
         name: FaultName::Restart,
         scope: FaultScope::EachNode,
-        inject: |federation, http, labels| Box::pin(federation.restart(http, labels)),
+        inject: |federation, _, labels| Box::pin(federation.terminate(labels)),
+        clear: START_STOPPED,
         ..NODE_FAULT
     },
     // Restart processes of an earlier version with the current one.
@@ -189,14 +197,15 @@ const FAULT_KINDS: &[FaultKind] = &[
             Some(_) => Ok(()),
             None => Err("add -from=PATH, the binary of the earlier version".to_owned()),
         },
-        inject: |federation, http, labels| Box::pin(federation.upgrade(http, labels)),
+        inject: |federation, _, labels| Box::pin(federation.stop_for_upgrade(labels)),
+        clear: START_STOPPED,
         ..NODE_FAULT
     },
     // Degrade or cut links between nodes.
     FaultKind {
         name: FaultName::Link,
         scope: FaultScope::Links,
-        clear: Some(|federation, _, _| Box::pin(federation.reset_links())),
+        clear: Some(NO_ACTION),
         ..NODE_FAULT
     },
     // Let all disk writes fail, including logs.
@@ -351,28 +360,12 @@ impl FaultKind {
 
     /// Tells whether the fault moves the lookups of a datacenter away gradually.
     pub fn drains_in_steps(&self) -> bool {
-        match self.name {
-            FaultName::DrainLookups => true,
-            FaultName::Kill
-            | FaultName::End
-            | FaultName::Freeze
-            | FaultName::Restart
-            | FaultName::Upgrade
-            | FaultName::Link
-            | FaultName::FillDisk
-            | FaultName::StallDisk
-            | FaultName::ExhaustDescriptors
-            | FaultName::Erase
-            | FaultName::ChangeAddresses
-            | FaultName::ExpireCertificates
-            | FaultName::RotateCa
-            | FaultName::PractiseLoss
-            | FaultName::BlockApplications
-            | FaultName::FailRequests
-            | FaultName::LimitCapacity
-            | FaultName::BreakCaller
-            | FaultName::Drain => false,
-        }
+        self.name == FaultName::DrainLookups
+    }
+
+    /// Tells whether the fault is still in place after its injection. A practice is, until the servers end it.
+    pub fn lasts(&self) -> bool {
+        self.clear.is_some() || self.name == FaultName::PractiseLoss
     }
 }
 

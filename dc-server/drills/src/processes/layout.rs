@@ -161,17 +161,6 @@ impl FederationLayout {
         }
     }
 
-    /// Returns a copy with other addresses, calculated from own and WAN address of each node and
-    /// gateway.
-    pub fn with_addresses(&self, to: impl Fn(Ipv4Addr, Ipv4Addr) -> (Ipv4Addr, Ipv4Addr)) -> Self {
-        let mut moved = self.clone();
-        let nodes = moved.nodes.iter_mut().map(|it| (&mut it.ip, &mut it.wan));
-        let gateways = moved.gateways.iter_mut().map(|it| (&mut it.ip, &mut it.wan));
-        nodes.chain(gateways).for_each(|(ip, wan)| (*ip, *wan) = to(*ip, *wan));
-        moved.nodes.iter_mut().for_each(|node| node.bind = node.ip);
-        moved
-    }
-
     pub fn servers(&self) -> impl Iterator<Item = &NodeLayout> {
         self.nodes.iter().filter(|node| node.role == NodeRole::Server)
     }

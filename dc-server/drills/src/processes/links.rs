@@ -1,14 +1,11 @@
 //! The quality of the links between the nodes of a running plan.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::Ipv4Addr,
-};
+use std::{collections::BTreeSet, net::Ipv4Addr};
 
-use topology::{NodeRole, Site, link::LinkQuality, plan::PlannedLinks};
+use topology::{NodeRole, Site, link::LinkQuality};
 
 use crate::processes::{
-    LocalFederation, Platform, RelayScope,
+    LocalFederation, RelayScope,
     error::ProcessesError,
     layout::{FederationLayout, LAN_PORT, SERVER_PORT, WAN_PORT},
     relay::{PacketRelay, RelayedHost},
@@ -17,105 +14,85 @@ use crate::processes::{
 /// Constant, so that every run drops the same packets.
 const SEED: u64 = 1;
 
-/// The packet relay, with the addresses of all nodes.
+/// The links from one set of nodes to another, and their quality during a fault.
 #[derive(Debug)]
-pub(crate) struct NodeLinks {
-    relay: PacketRelay,
-    locations: BTreeMap<String, NodeLocation>,
-    planned: PlannedLinks,
+pub(crate) struct LinkFault {
+    pub(crate) from: BTreeSet<String>,
+    pub(crate) to: BTreeSet<String>,
+    /// Whether the opposite direction is affected, too.
+    pub(crate) both: bool,
+    pub(crate) quality: LinkQuality,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct NodeLocation {
+/// A node or a gateway. Service instances and proxies always have intact links.
+pub(crate) struct LinkedNode {
+    pub(crate) label: String,
     place: Site,
     ip: Ipv4Addr,
+    wan: Ipv4Addr,
 }
 
-impl NodeLinks {
-    /// Starts the relay with the link quality of the plan. Returns `None` if packets are not
-    /// relayed.
-    pub(crate) fn start(
-        layout: &FederationLayout,
-        relayed: RelayScope,
-        planned: PlannedLinks,
-    ) -> Result<Option<Self>, ProcessesError> {
-        if relayed == RelayScope::Off {
-            return Ok(None);
-        }
-        let nodes = layout.nodes.iter().map(|it| (it.label(), it.place(), it.ip));
-        let gateways = layout.gateways.iter().map(|it| (it.label(), &it.dc, it.ip));
-        let locations = nodes.chain(gateways);
-        let locations = locations
-            .map(|(label, place, ip)| (label, NodeLocation { place: place.clone(), ip }))
-            .collect();
-        let relay = PacketRelay::bind(&relayed_hosts(layout, relayed), SEED)
-            .map_err(|source| ProcessesError::Relay { source })?;
-        let links = Self { relay, locations, planned };
-        links.restore();
-        Ok(Some(links))
+impl LinkedNode {
+    pub(crate) fn all(layout: &FederationLayout) -> Vec<Self> {
+        let nodes = layout.nodes.iter().map(|node| (node.label(), node.place(), node.ip, node.wan));
+        let gateways = layout
+            .gateways
+            .iter()
+            .map(|gateway| (gateway.label(), &gateway.dc, gateway.ip, gateway.wan));
+        nodes
+            .chain(gateways)
+            .map(|(label, place, ip, wan)| Self { label, place: place.clone(), ip, wan })
+            .collect()
     }
 
-    /// Resets all links to the quality defined in the plan.
-    fn restore(&self) {
-        let all = || self.locations.values();
-        self.relay.set_links(all().flat_map(|from| {
-            all().map(|to| {
-                ((from.ip.into(), to.ip.into()), self.planned.quality(&from.place, &to.place))
-            })
-        }));
-    }
-
-    fn set(
-        &self,
-        from: &BTreeSet<String>,
-        to: &BTreeSet<String>,
-        quality: LinkQuality,
-    ) -> Result<(), ProcessesError> {
-        let from = self.addresses(from)?;
-        let to = self.addresses(to)?;
-        let links = from.iter().flat_map(|from| to.iter().map(|to| (*from, *to)));
-        self.relay.set_links(links.map(|(from, to)| ((from.into(), to.into()), quality)));
-        Ok(())
-    }
-
-    fn addresses(&self, labels: &BTreeSet<String>) -> Result<Vec<Ipv4Addr>, ProcessesError> {
-        let location = |label: &String| {
-            let location = self.locations.get(label).map(|location| location.ip);
-            location.ok_or_else(|| ProcessesError::UnknownNode { node: label.clone() })
-        };
-        labels.iter().map(location).collect()
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> + use<> {
+        BTreeSet::from([self.ip, self.wan]).into_iter()
     }
 }
 
 impl LocalFederation {
-    /// Sets the quality of the links from one set of nodes to another, in this direction only.
-    /// Packets from a node to itself are never affected. If only the WAN is relayed, only WAN
-    /// packets are affected.
-    pub async fn set_links(
+    /// Returns the quality of a link: that of the last fault that covers it, or else that of the plan.
+    pub(crate) fn link_quality(
         &self,
-        from: &BTreeSet<String>,
-        to: &BTreeSet<String>,
-        quality: LinkQuality,
-    ) -> Result<(), ProcessesError> {
-        let relayed = self.links.as_ref().map(|links| links.set(from, to, quality)).transpose()?;
-        match (&self.platform, relayed) {
-            // Links that are not relayed can be cut inside the containers.
-            (Platform::Containers(project), _) if quality.cut => project.cut(from, to).await,
-            (_, Some(())) => Ok(()),
-            (_, None) => Err(ProcessesError::NotRelayed),
-        }
+        from: &LinkedNode,
+        to: &LinkedNode,
+        faults: &[&LinkFault],
+    ) -> LinkQuality {
+        let covers = |fault: &&&LinkFault| {
+            let leads = |from: &LinkedNode, to: &LinkedNode| {
+                fault.from.contains(&from.label) && fault.to.contains(&to.label)
+            };
+            leads(from, to) || (fault.both && leads(to, from))
+        };
+        faults.iter().rfind(covers).map_or_else(
+            || self.planned_links.quality(&from.place, &to.place),
+            |fault| fault.quality,
+        )
     }
 
-    /// Resets all links to the quality defined in the plan.
-    pub async fn reset_links(&self) -> Result<(), ProcessesError> {
-        if let Some(links) = &self.links {
-            links.restore();
-        }
-        match &self.platform {
-            Platform::Containers(project) => project.restore_links().await,
-            Platform::Processes { .. } => Ok(()),
-        }
+    /// Gives the links between processes the quality of the plan, or of these faults. If only the WAN is relayed, only its
+    /// packets are affected.
+    pub(crate) fn set_relayed_links(&self, faults: &[&LinkFault]) -> Result<(), ProcessesError> {
+        let Some(relay) = &self.relay else {
+            return if faults.is_empty() { Ok(()) } else { Err(ProcessesError::NotRelayed) };
+        };
+        let nodes = LinkedNode::all(&self.layout);
+        let links = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (from, to)));
+        relay.set_links(links.map(|(from, to)| {
+            ((from.ip.into(), to.ip.into()), self.link_quality(from, to, faults))
+        }));
+        Ok(())
     }
+}
+
+/// Returns `None` if packets are not relayed.
+pub(super) fn start_relay(
+    layout: &FederationLayout,
+    relayed: RelayScope,
+) -> Result<Option<PacketRelay>, ProcessesError> {
+    let relay = (relayed != RelayScope::Off)
+        .then(|| PacketRelay::bind(&relayed_hosts(layout, relayed), SEED));
+    relay.transpose().map_err(|source| ProcessesError::Relay { source })
 }
 
 /// Returns the nodes with their relayed ports.

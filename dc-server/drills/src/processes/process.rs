@@ -118,6 +118,10 @@ impl ChildProcess {
         Ok(Self { child, _pipe: pipe, container, stall: Mutex::default() })
     }
 
+    pub(super) fn container(&self) -> Option<&NodeContainer> {
+        self.container.as_ref()
+    }
+
     /// Sends SIGKILL and waits for the exit.
     pub async fn kill(mut self) -> io::Result<()> {
         // A process exits only when all its threads have, including traced ones.

@@ -30,6 +30,12 @@ pub fn combine(
         limit: "all limits".to_owned(),
         measured: outcome(&turn.report),
         verdict: turn.report.verdict,
+        failure: if turn.report.has_passed() {
+            String::new()
+        } else {
+            format!("the drill did not pass for {}", turn.name)
+        },
+        is_about_causeway: turn.report.application == Some(Verdict::Met),
         headline: false,
     }));
     report.answers.extend(left_out.iter().map(ToString::to_string));
@@ -42,7 +48,7 @@ fn outcome(report: &DrillReport) -> String {
     let limits = report.limits.iter().rev();
     match limits.max_by_key(|limit| (limit.verdict, limit.headline)) {
         Some(limit) if !limit.is_met() || limit.headline => {
-            format!("{}: {}", limit.what, limit.measured)
+            format!("{}: {}", limit.title(), limit.measured)
         }
         Some(_) | None => super::text::result_sentence(report),
     }
@@ -103,7 +109,9 @@ mod tests {
         let turns = (1..).zip(verdicts).map(|(number, verdict)| {
             let found = match verdict {
                 Verdict::Met => Measurement::Within("0.5 s".to_owned()),
-                Verdict::NotTested => Measurement::Missing("it did not run".to_owned()),
+                Verdict::Inconclusive | Verdict::NotTested => {
+                    Measurement::Missing("it did not run".to_owned())
+                }
                 Verdict::Exceeded => Measurement::Beyond("did not recover".to_owned()),
             };
             let name = format!("dc{number}");
@@ -182,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_drill_removes_the_pages_of_the_datacenters() {
+    fn a_later_drill_moves_the_pages_of_the_datacenters() {
         let dir = tempfile::tempdir().unwrap();
         let page = dir.path().join(files::datacenter_page("dc1"));
         let report = combined(&[Verdict::Met; 2]);
@@ -190,7 +198,7 @@ mod tests {
         assert!(page.exists());
         assert_eq!(files::read(dir.path()).unwrap(), [report]);
 
-        files::write(dir.path(), &turns(&[Verdict::Exceeded])[0].report).unwrap();
+        files::archive(dir.path()).unwrap();
         assert!(!page.exists());
     }
 }

@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+/// Keeps readers from taking a count for a fault.
+pub(super) const NOTE: &str =
+    "The counts include the failures that the faults are meant to cause. Only the limits judge.";
+
 /// The suffix of a name, the symbol after a value, and the divisor of the value.
 type Unit = (&'static str, &'static str, f64);
 

@@ -5,6 +5,7 @@
 //!   DIR/report.json   for scripts and comparisons
 //!   DIR/junit.xml     for CI
 //!   DIR/datacenters/  a page for each datacenter, if the drill took them in turn
+//!   DIR/earlier/TIME/ the page and the JSON of each earlier run
 //!   SET/index.html    overview of several drills, with links to their pages
 //! ```
 //!
@@ -16,6 +17,7 @@ use std::{
 };
 
 use host::files::new_file;
+use time::{OffsetDateTime, macros::format_description};
 
 use crate::report::{DatacenterReport, DrillReport, junit, page};
 
@@ -28,6 +30,8 @@ pub const JUNIT: &str = "junit.xml";
 pub const INDEX: &str = "index.html";
 
 const DATACENTERS: &str = "datacenters";
+
+const EARLIER: &str = "earlier";
 
 /// Maximum depth of the search for reports.
 const DEPTH_MAX: usize = 4;
@@ -69,26 +73,33 @@ pub fn write(dir: &Path, report: &DrillReport) -> Result<PathBuf, FilesError> {
     replace_file(dir, JUNIT, &junit::write(report))?;
     let path = replace_file(dir, PAGE, &page::write(report))?;
 
-    remove_datacenter_pages(dir)?;
     for DatacenterReport { name, report } in &report.datacenters {
         replace_file(dir, &datacenter_page(name), &page::write(report))?;
     }
     Ok(path)
 }
 
+/// Moves the report in a directory to those of the earlier runs. Returns whether there was one. Its JUnit file is not kept,
+/// because CI systems read all such files that they find.
+pub fn archive(dir: &Path) -> Result<bool, FilesError> {
+    let Ok(written) = fs::metadata(dir.join(JSON)).and_then(|metadata| metadata.modified()) else {
+        return Ok(false);
+    };
+    let format =
+        format_description!("[year]-[month]-[day]T[hour][minute][second].[subsecond digits:3]Z");
+    let name =
+        OffsetDateTime::from(written).format(format).expect("the time has all parts of the format");
+    let earlier = dir.join(EARLIER).join(name);
+
+    let mut files = [JSON, PAGE, DATACENTERS].into_iter().filter(|name| dir.join(name).exists());
+    let moved = fs::create_dir_all(&earlier)
+        .and_then(|()| files.try_for_each(|name| fs::rename(dir.join(name), earlier.join(name))));
+    moved.map(|()| true).map_err(|source| FilesError::Write { path: earlier, source })
+}
+
 /// Returns the path of a datacenter's page, relative to the directory of the report.
 pub(super) fn datacenter_page(name: &str) -> String {
     format!("{DATACENTERS}/{name}.html")
-}
-
-/// Removes the pages of an earlier run, which could show a result that no longer holds.
-fn remove_datacenter_pages(dir: &Path) -> Result<(), FilesError> {
-    let paths =
-        dir.join(DATACENTERS).read_dir().into_iter().flatten().flatten().map(|it| it.path());
-    for path in paths.filter(|path| path.extension().is_some_and(|it| it == "html")) {
-        fs::remove_file(&path).map_err(|source| FilesError::Write { path, source })?;
-    }
-    Ok(())
 }
 
 /// Writes the overview of several drills. `reports` has the name of each one's subdirectory.
@@ -138,7 +149,7 @@ fn read_one(path: &Path) -> Result<DrillReport, FilesError> {
         .map_err(|source| FilesError::NotAReport { path: path.to_owned(), source })
 }
 
-/// Finds reports, sorted by name.
+/// Finds the latest reports, sorted by name.
 fn find(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<(), FilesError> {
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let mut paths: Vec<PathBuf> =
@@ -150,7 +161,7 @@ fn find(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<(), FilesE
         }
         // Symbolic links may lead back up.
         let is_dir = path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
-        if is_dir && depth > 0 {
+        if is_dir && depth > 0 && !(path.ends_with(EARLIER) && dir.join(JSON).exists()) {
             find(&path, depth - 1, found)?;
         } else if !is_dir && path.file_name().is_some_and(|name| name == JSON) {
             found.push(path);
@@ -178,6 +189,18 @@ mod tests {
             fs::read_dir(dir.path().join("a")).unwrap().map(|e| e.unwrap().file_name()).collect();
         names.sort();
         assert_eq!(names, [JUNIT, PAGE, JSON]);
+    }
+
+    #[test]
+    fn earlier_reports_are_kept_apart_from_the_latest() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(!archive(dir.path()).unwrap());
+        let reports = [1, 2].map(|seed| DrillReport { seed, ..sample::report() });
+        write(dir.path(), &reports[0]).unwrap();
+        assert!(archive(dir.path()).unwrap());
+        write(dir.path(), &reports[1]).unwrap();
+        assert_eq!(read(&dir.path().join(EARLIER)).unwrap(), reports[..1]);
+        assert_eq!(read(dir.path()).unwrap(), reports[1..]);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! JUnit XML: the drill is a test suite, each limit a test case, each figure a property. Follows
 //! the schema of Jenkins' xUnit plugin (`junit-10.xsd`); GitLab and others read a subset.
 //!
-//! A limit that was not tested is an error. CI systems would accept a skipped test.
+//! A limit that was not tested or is inconclusive is an error. CI systems would accept a skipped test.
 
 use std::fmt::Write;
 
@@ -13,7 +13,7 @@ pub fn write(report: &DrillReport) -> String {
     let tests = report.limits.len();
     let name = escaped(&report.drill);
     let failures = report.count(Verdict::Exceeded);
-    let errors = report.count(Verdict::NotTested);
+    let errors = report.count(Verdict::NotTested) + report.count(Verdict::Inconclusive);
     let time = seconds(report);
     let mut out = String::from("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n");
     let _ = writeln!(
@@ -42,6 +42,7 @@ fn properties(out: &mut String, report: &DrillReport) {
         ("plan", report.plan.clone()),
         ("seed", report.seed.to_string()),
         ("version", report.version.clone()),
+        ("operator", report.operator.clone()),
     ];
     let metadata = metadata.into_iter().map(|(name, value)| (name.to_owned(), value));
     let figures = report.figures.iter().map(|(name, value)| (name.clone(), value.to_string()));
@@ -57,16 +58,18 @@ fn properties(out: &mut String, report: &DrillReport) {
 fn case(out: &mut String, report: &DrillReport, result: &LimitResult) {
     let LimitResult { what, limit, measured, verdict, .. } = result;
     let [what, limit, measured] = [what, limit, measured].map(|text| escaped(text));
+    let title = escaped(result.title());
     let class = escaped(&format!("drill.{}.{}", report.plan, report.drill));
     let _ = write!(out, "    <testcase classname=\"{class}\" name=\"{what}\"");
     let (element, kind) = match verdict {
         Verdict::Met => return out.push_str("/>\n"),
+        Verdict::Inconclusive => ("error", "inconclusive"),
         Verdict::NotTested => ("error", "not-tested"),
         Verdict::Exceeded => ("failure", "exceeded"),
     };
     let _ = writeln!(
         out,
-        ">\n      <{element} type=\"{kind}\" message=\"limit: {limit}; measured: {measured}\">{what}: limit {limit}, measured {measured}</{element}>\n    </testcase>"
+        ">\n      <{element} type=\"{kind}\" message=\"limit: {limit}; measured: {measured}\">{title}: limit {limit}, measured {measured}</{element}>\n    </testcase>"
     );
 }
 
@@ -122,6 +125,7 @@ mod tests {
                   <property name="plan" value="two-dc"/>
                   <property name="seed" value="7"/>
                   <property name="version" value="0.1.0"/>
+                  <property name="operator" value=""/>
                   <property name="detection_seconds" value="2.197"/>
                   <property name="failed_writes" value="1384"/>
                 </properties>

@@ -6,7 +6,7 @@
 //!   answers    what happened to an application, in sentences, and which containers the faults hit
 //!   limits     limits and measured values, and the figures
 //!   timeline   faults, observations and decisions
-//!   details    seed, version, plan
+//!   details    who ran what: the plan, the version, the probes
 //! ```
 //!
 //! Text is HTML, and only the plots scale with the page, so it is readable on a phone. `maud`
@@ -79,7 +79,7 @@ fn document(title: &str, body: Markup) -> Markup {
 fn verdict_class(verdict: Verdict) -> &'static str {
     match verdict {
         Verdict::Met => "pass",
-        Verdict::NotTested => "untested",
+        Verdict::Inconclusive | Verdict::NotTested => "untested",
         Verdict::Exceeded => "fail",
     }
 }
@@ -88,7 +88,9 @@ fn verdict_class(verdict: Verdict) -> &'static str {
 fn result_icon(verdict: Verdict) -> Markup {
     let path = match verdict {
         Verdict::Met => "M6 12.5l4 4 8-9",
-        Verdict::NotTested => "M8.5 9a3.5 3.5 0 1 1 5 3.2c-1 .5-1.5 1-1.5 2M12 18v.1",
+        Verdict::Inconclusive | Verdict::NotTested => {
+            "M8.5 9a3.5 3.5 0 1 1 5 3.2c-1 .5-1.5 1-1.5 2M12 18v.1"
+        }
         Verdict::Exceeded => "M7.5 7.5l9 9M16.5 7.5l-9 9",
     };
     html! {
@@ -123,9 +125,7 @@ fn effects(report: &DrillReport) -> Markup {
                 @for fault in faults {
                     p { b { (fault.what) } ": " (fault.effect) }
                     table.plain {
-                        @for (label, names) in [("hit", &fault.hit), ("spared", &fault.spared)] {
-                            @if !names.is_empty() { tr { th scope="row" { (label) } td { (names.join(", ")) } } }
-                        }
+                        @for (label, value) in fault.details() { tr { th scope="row" { (label) } td { (value) } } }
                     }
                 }
             }
@@ -139,6 +139,7 @@ fn figures_of(report: &DrillReport) -> Markup {
         @if !all.is_empty() {
             details {
                 summary { "Figures" }
+                p.note { (figures::NOTE) }
                 table.plain {
                     @for (name, value) in all {
                         tr { th scope="row" { (figures::label(name)) } td { (figures::format_value(name, value)) } }
@@ -163,7 +164,7 @@ fn limits(report: &DrillReport) -> Markup {
                         @for limit in sorted {
                             tr class=(verdict_class(limit.verdict)) {
                                 (verdict_cell(limit.verdict))
-                                td.what { (limit.what) }
+                                td.what { (limit.title()) }
                                 td.limit data-name="limit" { (limit.limit) }
                                 td.measured data-name="measured" { (limit.measured) }
                             }
@@ -228,13 +229,7 @@ fn origin(report: &DrillReport) -> Markup {
         footer {
             h2 { "Details" }
             p.environment { (report.environment) }
-            dl {
-                div { dt { "Drill" } dd { (report.drill) } }
-                div { dt { "Plan" } dd { (report.plan) } }
-                div { dt { "Seed" } dd { (report.seed) } }
-                div { dt { "Causeway" } dd { (report.version) } }
-                div { dt { "Started" } dd { (report.began) } }
-            }
+            dl { @for (label, value) in report.details() { div { dt { (label) } dd { (value) } } } }
             p.note {
                 "The same seed injects the same faults. "
                 code { "report.json" } " in the same directory has the same data for scripts and "

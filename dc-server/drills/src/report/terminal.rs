@@ -2,7 +2,7 @@
 //! limits that were not met, and the verdict.
 
 use crate::report::{
-    DrillReport, LimitResult,
+    DrillReport,
     text::{self, TextFormat, verdict_style},
     text_layout::{TextPage, TextStyle},
 };
@@ -22,10 +22,10 @@ pub fn write(report: &DrillReport, format: TextFormat) -> String {
     let width = shown.iter().map(|limit| limit.verdict.label().len()).max();
     if let Some(width) = width {
         page.newline();
-        for LimitResult { what, limit, measured, verdict, .. } in shown {
+        for limit in shown {
             page.row(&[
-                (width, verdict_style(*verdict), verdict.label()),
-                (0, TextStyle::Plain, &format!("{what}: {measured} (limit: {limit})")),
+                (width, verdict_style(limit.verdict), limit.verdict.label()),
+                (0, TextStyle::Plain, &limit.to_string()),
             ]);
         }
     }
@@ -38,7 +38,7 @@ pub fn write(report: &DrillReport, format: TextFormat) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{Measurement, sample};
+    use crate::report::{LimitResult, Measurement, sample};
 
     #[test]
     fn only_the_main_figures_and_unmet_limits_are_shown() {

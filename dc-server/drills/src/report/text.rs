@@ -47,6 +47,7 @@ pub fn write(report: &DrillReport, format: TextFormat) -> String {
     limits(&mut page, &report.limits);
     if !report.figures.is_empty() {
         page.title("Figures");
+        page.row(&[(0, TextStyle::Faint, figures::NOTE)]);
         for (name, value) in figures::sorted(&report.figures) {
             let value = format!("{:>12}", figures::format_value(name, value));
             page.row(&[
@@ -55,13 +56,15 @@ pub fn write(report: &DrillReport, format: TextFormat) -> String {
             ]);
         }
     }
+    page.title("Details");
+    for (label, value) in report.details() {
+        page.row(&[(8, TextStyle::Faint, label), (0, TextStyle::Plain, &value)]);
+    }
     list(&mut page, "Findings", TextStyle::Bad, &report.findings);
     page.newline();
     page.paragraph(verdict_style(report.verdict), &result_sentence(report));
-    for LimitResult { what, measured, .. } in report.limits.iter().filter(|result| !result.is_met())
-    {
-        let value = measured.split(": ").next().unwrap_or_default();
-        page.row(&[(0, TextStyle::Bad, &format!("{what}: {value}"))]);
+    for limit in report.limits.iter().filter(|limit| !limit.is_met()) {
+        page.row(&[(0, TextStyle::Bad, &limit.to_string())]);
     }
     page.text
 }
@@ -80,13 +83,26 @@ pub(super) fn verdict_style(verdict: Verdict) -> TextStyle {
     if verdict.is_met() { TextStyle::Good } else { TextStyle::Bad }
 }
 
-/// Returns the overall result in one sentence.
+/// Returns the overall result, and that of the application if only Causeway has missed its limits.
 pub(super) fn result_sentence(report: &DrillReport) -> String {
+    match report.application {
+        Some(Verdict::Met) if !report.has_passed() => {
+            format!(
+                "The application met its limits, but Causeway did not. {}",
+                count_results(report)
+            )
+        }
+        Some(_) | None => count_results(report),
+    }
+}
+
+fn count_results(report: &DrillReport) -> String {
     let all = report.limits.len();
     let was = |count| if count == 1 { "was" } else { "were" };
     match (report.count(Verdict::Exceeded), report.count(Verdict::NotTested)) {
         _ if all == 0 => "No limits were checked.".to_owned(),
-        (0, 0) => "All limits were met.".to_owned(),
+        (0, 0) if report.count(Verdict::Inconclusive) == 0 => "All limits were met.".to_owned(),
+        (0, 0) => "Inconclusive: other work kept this machine too busy. Repeat the drill when it is quieter.".to_owned(),
         (1, 0) if all == 1 => "The limit was exceeded.".to_owned(),
         (0, 1) if all == 1 => "Not passed: nothing was tested.".to_owned(),
         (exceeded, 0) => format!("{exceeded} of {all} limits {} exceeded.", was(exceeded)),
@@ -120,16 +136,14 @@ fn effects(page: &mut TextPage, report: &DrillReport) {
     if !faults.is_empty() {
         page.title("Effect of the faults");
     }
-    for FaultSpan { what, effect, hit, spared, .. } in faults {
-        page.row(&[(0, TextStyle::Plain, &format!("{what}: {effect}"))]);
-        for (label, names) in [("hit", hit), ("spared", spared)] {
-            if !names.is_empty() {
-                page.row(&[
-                    (1, TextStyle::Plain, ""),
-                    (6, TextStyle::Faint, label),
-                    (0, TextStyle::Plain, &names.join(", ")),
-                ]);
-            }
+    for fault in faults {
+        page.row(&[(0, TextStyle::Plain, &format!("{}: {}", fault.what, fault.effect))]);
+        for (label, value) in fault.details() {
+            page.row(&[
+                (1, TextStyle::Plain, ""),
+                (6, TextStyle::Faint, label),
+                (0, TextStyle::Plain, &value),
+            ]);
         }
     }
 }
@@ -268,7 +282,7 @@ fn limits(page: &mut TextPage, ranges: &[LimitResult]) {
     let widest = |of: fn(&LimitResult) -> &str, max: usize| {
         ranges.iter().map(|result| of(result).chars().count()).max().unwrap_or(0).min(max)
     };
-    let what = widest(|result| &result.what, page.scale(40));
+    let what = widest(LimitResult::title, page.scale(40));
     let limit = widest(|result| &result.limit, page.scale(20)).max("limit".len());
     let verdict = widest(|result| result.verdict.label(), usize::MAX).max(6);
     page.row(&[
@@ -280,7 +294,7 @@ fn limits(page: &mut TextPage, ranges: &[LimitResult]) {
     for result in ranges {
         page.row(&[
             (verdict, verdict_style(result.verdict), result.verdict.label()),
-            (what, TextStyle::Plain, &result.what),
+            (what, TextStyle::Plain, result.title()),
             (limit, TextStyle::Plain, &result.limit),
             (0, TextStyle::Plain, &result.measured),
         ]);

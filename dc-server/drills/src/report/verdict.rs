@@ -1,5 +1,7 @@
-//! The result of a limit: met, exceeded or not tested. Only a measurement can meet a limit, and a drill only passes if all
+//! The result of a limit: met, exceeded, not tested or inconclusive. Only a measurement can meet a limit, and a drill only passes if all
 //! its limits are met.
+
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -8,6 +10,8 @@ use serde::{Deserialize, Serialize};
 #[serde(from = "VerdictFields", into = "VerdictFields")]
 pub enum Verdict {
     Met,
+    /// Other work on the machine explains why the limit was not met.
+    Inconclusive,
     #[default]
     NotTested,
     Exceeded,
@@ -24,7 +28,7 @@ pub enum Measurement {
 }
 
 /// A limit and the measured value.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitResult {
     /// What was checked.
     pub what: String,
@@ -35,6 +39,12 @@ pub struct LimitResult {
     /// Whether it is a recovery time or a number of lost records. The page shows these first.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub headline: bool,
+    /// What has gone wrong, if the limit was not met and its name would read like a success.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub failure: String,
+    /// In the drill of an application, whether the limit is about Causeway instead.
+    #[serde(default, rename = "causeway", skip_serializing_if = "std::ops::Not::not")]
+    pub is_about_causeway: bool,
 }
 
 impl Verdict {
@@ -51,6 +61,7 @@ impl Verdict {
     pub fn label(self) -> &'static str {
         match self {
             Self::Met => "pass",
+            Self::Inconclusive => "INCONCLUSIVE",
             Self::NotTested => "NOT TESTED",
             Self::Exceeded => "FAIL",
         }
@@ -70,7 +81,7 @@ impl LimitResult {
             Measurement::Beyond(value) => (Verdict::Exceeded, value),
             Measurement::Missing(reason) => (Verdict::NotTested, format!("not tested: {reason}")),
         };
-        Self { what: what.into(), limit: limit.into(), measured, verdict, headline: false }
+        Self { what: what.into(), limit: limit.into(), measured, verdict, ..Self::default() }
     }
 
     /// Returns the result of a step of the drill file that could not be run.
@@ -82,8 +93,38 @@ impl LimitResult {
         Self { headline: true, ..self }
     }
 
+    /// Adds the words for a limit that was exceeded.
+    pub fn failing_as(self, failure: &str) -> Self {
+        if self.verdict == Verdict::Exceeded {
+            Self { failure: failure.to_owned(), ..self }
+        } else {
+            self
+        }
+    }
+
+    /// Makes a limit that was not met inconclusive, if the machine is the `cause`. Only for limits that depend on speed.
+    pub fn excused_by(self, cause: Option<String>) -> Self {
+        let Some(cause) = cause.filter(|_| !self.is_met()) else { return self };
+        Self {
+            verdict: Verdict::Inconclusive,
+            measured: format!("{}; {cause}", self.measured),
+            ..self
+        }
+    }
+
+    /// Returns what has gone wrong, or else what was checked.
+    pub fn title(&self) -> &str {
+        if self.failure.is_empty() { &self.what } else { &self.failure }
+    }
+
     pub fn is_met(&self) -> bool {
         self.verdict.is_met()
+    }
+}
+
+impl fmt::Display for LimitResult {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {} (limit: {})", self.title(), self.measured, self.limit)
     }
 }
 
@@ -98,6 +139,7 @@ struct VerdictFields {
 #[serde(rename_all = "kebab-case")]
 enum VerdictName {
     Met,
+    Inconclusive,
     NotTested,
     Exceeded,
 }
@@ -106,6 +148,7 @@ impl From<Verdict> for VerdictFields {
     fn from(verdict: Verdict) -> Self {
         let name = match verdict {
             Verdict::Met => VerdictName::Met,
+            Verdict::Inconclusive => VerdictName::Inconclusive,
             Verdict::NotTested => VerdictName::NotTested,
             Verdict::Exceeded => VerdictName::Exceeded,
         };
@@ -117,6 +160,7 @@ impl From<VerdictFields> for Verdict {
     fn from(fields: VerdictFields) -> Self {
         match fields {
             VerdictFields { verdict: Some(VerdictName::NotTested), .. } => Self::NotTested,
+            VerdictFields { verdict: Some(VerdictName::Inconclusive), .. } => Self::Inconclusive,
             VerdictFields { kept: true, .. } => Self::Met,
             VerdictFields { kept: false, .. } => Self::Exceeded,
         }

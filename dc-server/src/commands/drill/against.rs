@@ -10,10 +10,10 @@ use cli::{
 };
 use drills::{
     drill::{
-        external,
         summary::{self, RunMetadata},
         workload::DrillTargets,
     },
+    external,
     http_client::HttpClient,
     processes::progress::ProgressReporter,
     report::DrillReport,
@@ -103,14 +103,10 @@ pub(super) async fn monitor(
 ) -> anyhow::Result<DrillReport> {
     let ExternalFederation { http, urls, targets, .. } = federation;
     let targets_text = describe_targets(targets);
-    let now = time::OffsetDateTime::now_utc();
     let metadata = RunMetadata {
-        drill: name.to_owned(),
-        about: about.to_owned(),
         plan: urls.clone(),
         environment: targets_text.clone(),
-        began: now.format(&time::format_description::well_known::Rfc3339)?,
-        seed: context.seed,
+        ..context.metadata(name, about)
     };
     context.progress.step(&format!("monitoring {targets_text}"));
     let end = async {

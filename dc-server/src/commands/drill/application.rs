@@ -6,11 +6,8 @@ use anyhow::{Context, anyhow, bail, ensure};
 use cli::{api_client::token, flags::ParsedArgs, interrupt::Interrupt};
 use drills::{
     application::{
-        compose::{ComposeConfig, ComposeTarget},
         probe::Probe,
-        programs::{FaultPrograms, ProgramCommands},
         steps::{ApplicationDrill, DrillRequest, StepsError, TargetChoice},
-        target::FaultTarget,
     },
     drill::{
         random,
@@ -18,6 +15,11 @@ use drills::{
     },
     processes::progress::ProgressReporter,
     report::datacenters::LeftOutDatacenter,
+    target::{
+        application::ApplicationTarget,
+        compose::{ComposeConfig, ComposeTarget},
+        programs::{FaultPrograms, ProgramCommands},
+    },
 };
 use primitives::duration;
 use topology::{Datacenter, plan::TopologyPlan};
@@ -150,7 +152,7 @@ async fn run_on(
     context: &DrillContext<'_>,
     positional: &[&str],
     probes: &[Probe],
-    target: &mut impl FaultTarget,
+    target: &mut impl ApplicationTarget,
 ) -> anyhow::Result<ExitCode> {
     let args = context.args;
     let layout = target.layout().clone();
@@ -189,7 +191,7 @@ fn adapt_drills<'a>(
     context: &DrillContext<'_>,
     tasks: &'a [DrillTask],
     (dc, probes): (&Datacenter, &[Probe]),
-    target: &impl FaultTarget,
+    target: &impl ApplicationTarget,
     say: &dyn Fn(&str),
 ) -> anyhow::Result<Vec<(&'a str, Turns)>> {
     let args = context.args;
@@ -233,6 +235,10 @@ fn adapt_drills<'a>(
         if turns.drills.is_empty() {
             left_out.push(name);
             continue;
+        }
+        // What a built-in drill says about itself is not what the user's program does.
+        if args.value("inject").is_some() && *source == DrillSource::BuiltIn {
+            turns.drills[0].script.about = "The fault that your -inject command causes".to_owned();
         }
         if choice == TargetChoice::Mixed {
             turns.drills[0].warnings.push(format!(

@@ -4,24 +4,20 @@ use std::pin::pin;
 
 use cli::interrupt::Interrupt;
 use drills::{
-    application::{
-        ApplicationError,
-        runner::{self, RunContext},
-        steps::ApplicationDrill,
-        summary,
-        target::FaultTarget,
-    },
-    drill::summary::RunMetadata,
+    application::{self, steps::ApplicationDrill, summary},
+    drill::{DrillError, summary::RunMetadata},
     processes::progress::ProgressReporter,
     report::DrillReport,
+    runner::RunContext,
+    target::application::ApplicationTarget,
 };
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
+use time::OffsetDateTime;
 use tokio_util::sync::CancellationToken;
 
 use super::DrillContext;
 
 /// Returns the name by which `drill compare` matches reports.
-pub(super) fn plan_name(drill: &ApplicationDrill, target: &impl FaultTarget) -> String {
+pub(super) fn plan_name(drill: &ApplicationDrill, target: &impl ApplicationTarget) -> String {
     format!("{} with -dc={}", target.layout().name, drill.dc)
 }
 
@@ -29,35 +25,31 @@ pub(super) fn plan_name(drill: &ApplicationDrill, target: &impl FaultTarget) -> 
 pub(super) async fn run_drill(
     context: &DrillContext<'_>,
     drill: &ApplicationDrill,
-    target: &mut impl FaultTarget,
+    target: &mut impl ApplicationTarget,
     interrupt: &mut Interrupt,
 ) -> anyhow::Result<Option<DrillReport>> {
-    let now = OffsetDateTime::now_utc();
-    let layout = target.layout();
     let metadata = RunMetadata {
-        drill: drill.script.name.clone(),
-        about: drill.script.about.clone(),
         plan: plan_name(drill, target),
-        environment: layout.description.clone(),
-        began: now.format(&Rfc3339)?,
-        seed: context.seed,
+        environment: target.layout().description.clone(),
+        ..context.metadata(&drill.script.name, &drill.script.about)
     };
     let stop = CancellationToken::new();
-    let random = now.nanosecond().into();
-    let run_context = RunContext { progress: &context.progress, interrupt: &stop, random };
-    let mut running = pin!(runner::run(drill, target, &run_context));
+    let random = OffsetDateTime::now_utc().nanosecond().into();
+    let run_context =
+        RunContext { progress: &context.progress, interrupt: &stop, load: &context.load };
+    let mut running = pin!(application::run(drill, target, &run_context, random));
     let result = tokio::select! {
         biased;
         () = interrupt.wait() => {
             context.progress.step("interrupted: clearing the faults");
             stop.cancel();
-            running.await.and(Err(ApplicationError::Interrupted))
+            running.await.and(Err(DrillError::Interrupted))
         }
         result = &mut running => result,
     };
     match result {
         Ok(history) => Ok(Some(summary::report(metadata, &history))),
-        Err(ApplicationError::Interrupted) => Ok(None),
+        Err(DrillError::Interrupted) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }

@@ -6,17 +6,18 @@ use drills::{
     compose,
     drill::{
         history::{DrillHistory, SkippedStep},
-        runner,
         script::{DrillFault, DrillScript, DrillSource, ScriptContext},
         summary::{self, RunMetadata},
     },
-    http_client::HttpClient,
+    federation_drill,
     processes::{
         Keep, LaunchConfig, LocalFederation, RelayScope, faults::FaultScope,
         progress::ProgressReporter,
     },
     report::DrillReport,
+    runner::RunContext,
 };
+use tokio_util::sync::CancellationToken;
 use topology::plan::{ProxyProgram, TopologyPlan};
 
 use super::{DrillContext, DrillTask, UPGRADE_DRILL, target_datacenter};
@@ -43,12 +44,9 @@ pub(super) async fn run_drill(
     }
     check(&script, &config).with_context(drill)?;
     let metadata = RunMetadata {
-        drill: script.name.clone(),
-        about: script.about.clone(),
         plan: plan_name,
         environment: describe_plan(&plan),
-        began: config.now.format(&time::format_description::well_known::Rfc3339)?,
-        seed: context.seed,
+        ..context.metadata(&script.name, &script.about)
     };
     let mut federation = if args.is_set("containers") {
         start_containers(context, &script, config).await?
@@ -56,11 +54,16 @@ pub(super) async fn run_drill(
         LocalFederation::start(config)?
     };
     context.progress.step(&federation.summary());
-    let http = HttpClient::new();
+    // Ctrl-C stops the whole federation, so no fault has to be cleared.
+    let run_context = RunContext {
+        progress: &context.progress,
+        interrupt: &CancellationToken::new(),
+        load: &context.load,
+    };
     let outcome = tokio::select! {
         biased;
         () = interrupt.wait() => Ok(None),
-        history = runner::run(&script, &mut federation, &http, &context.progress) => {
+        history = federation_drill::run(&script, &mut federation, &run_context) => {
             let report = history.map(|it| Some(report_with_skipped(metadata, it, removed_steps, task.source)));
             report.map_err(anyhow::Error::from)
         }
@@ -139,12 +142,8 @@ async fn start_containers(
     if plan.has_callers {
         bail!("drill {}: callers are not supported with -containers", script.name);
     }
-    if script.faults().any(|it| it.is_partial() && it.is_within_datacenter()) {
-        bail!("drill {}: links between containers of a datacenter can only be cut", script.name);
-    }
     context.progress.step("creating containers");
-    let relayed = relayed_between_containers(script, &plan);
-    Ok(compose::start(plan, binary, seed, relayed, now).await?)
+    Ok(compose::start(plan, binary, seed, now).await?)
 }
 
 /// Returns which packets must pass a relay to inject the faults of a drill.
@@ -154,15 +153,6 @@ fn relayed(script: &DrillScript, plan: &TopologyPlan) -> RelayScope {
         _ if links().any(DrillFault::is_within_datacenter) => RelayScope::All,
         RelayScope::Off if links().next().is_some() => RelayScope::Wan,
         planned => planned,
-    }
-}
-
-/// Same for containers, whose links can be cut without a relay.
-fn relayed_between_containers(script: &DrillScript, plan: &TopologyPlan) -> RelayScope {
-    if script.faults().any(DrillFault::is_partial) || !plan.links.is_unimpaired() {
-        RelayScope::Wan
-    } else {
-        RelayScope::Off
     }
 }
 
@@ -207,12 +197,12 @@ mod tests {
             let scene = ScriptContext::of_plan(&plan, &plan.datacenters[1].name);
             let script =
                 DrillScript::parse(name, DrillScript::embedded(name).unwrap(), scene).unwrap();
-            (relayed(&script, &plan), relayed_between_containers(&script, &plan))
+            relayed(&script, &plan)
         };
-        assert_eq!(ways("lose-datacenter"), (RelayScope::Off, RelayScope::Off));
-        assert_eq!(ways("split-wan"), (RelayScope::Wan, RelayScope::Off));
-        assert_eq!(ways("slow-wan"), (RelayScope::Wan, RelayScope::Wan));
-        assert_eq!(ways("split-datacenter"), (RelayScope::All, RelayScope::Off));
+        assert_eq!(ways("lose-datacenter"), RelayScope::Off);
+        assert_eq!(ways("split-wan"), RelayScope::Wan);
+        assert_eq!(ways("slow-wan"), RelayScope::Wan);
+        assert_eq!(ways("split-datacenter"), RelayScope::All);
     }
 
     #[test]

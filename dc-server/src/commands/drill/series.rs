@@ -1,16 +1,22 @@
 //! Runs drills one after the other, and prints and saves their reports.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 use cli::interrupt::Interrupt;
 use drills::{
-    application::ApplicationError,
-    drill::summary::{self, RunMetadata},
+    drill::{DrillError, summary},
     processes::progress::ProgressReporter,
-    report::{DrillReport, files},
+    report::{DrillReport, Verdict, files},
 };
+use tokio::time::Instant;
 
 use super::DrillContext;
+
+/// The exit code of a drill that is inconclusive. `drill compare` uses 2.
+const INCONCLUSIVE: u8 = 3;
+
+/// How long before a timeout the load of the machine counts. It includes the time that the federation takes to stop.
+const TIMEOUT_PERIOD: Duration = Duration::from_secs(30);
 
 pub(super) enum RunEnd {
     Completed(DrillReport),
@@ -61,7 +67,7 @@ pub(super) async fn run_drills<T>(
             }
             Ok(RunEnd::Interrupted) => {
                 context.progress.step(&format!("interrupted: no result for {name}"));
-                let report = no_result(context, drill, "it was interrupted".to_owned())?;
+                let report = no_result(context, drill, "it was interrupted");
                 if context.report_dir.join(&name).exists() || !reports.is_empty() {
                     files::write(&context.report_dir.join(&name), &report)?;
                     reports.push((name, report));
@@ -69,7 +75,12 @@ pub(super) async fn run_drills<T>(
                 break;
             }
             Err(error) => {
-                let report = no_result(context, drill, format!("{error:#}"))?;
+                let report = after_error(context, drill, &error);
+                if report.verdict == Verdict::Inconclusive {
+                    show(context, &report, &name)?;
+                    reports.push((name, report));
+                    continue;
+                }
                 let written = files::write(&context.report_dir.join(&name), &report);
                 if count == 1 {
                     return Err(error);
@@ -78,7 +89,7 @@ pub(super) async fn run_drills<T>(
                 context.progress.step(&format!("{name} could not be run: {error:#}"));
                 reports.push((name, report));
                 // The next fault would come on top of one that is still in place.
-                if matches!(error.downcast_ref(), Some(ApplicationError::Clear { .. })) {
+                if matches!(error.downcast_ref(), Some(DrillError::Clear { .. })) {
                     break;
                 }
             }
@@ -91,10 +102,16 @@ pub(super) async fn run_drills<T>(
         let message = format!("{passed} of {count} drills met all limits: {}", index.display());
         context.progress.step(&message);
     }
-    Ok(if passed == count { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let worst =
+        reports.iter().map(|(_, report)| report.verdict).max().filter(|_| reports.len() == count);
+    Ok(match worst.unwrap_or(Verdict::NotTested) {
+        Verdict::Met => ExitCode::SUCCESS,
+        Verdict::Inconclusive => ExitCode::from(INCONCLUSIVE),
+        Verdict::NotTested | Verdict::Exceeded => ExitCode::FAILURE,
+    })
 }
 
-/// Replaces the reports that an earlier command has left for these runs, each a drill and its directory. If this command is
+/// Moves aside the reports that an earlier command has left for these runs, each a drill and its directory. If this command is
 /// killed, CI would otherwise read that they have passed.
 fn replace_earlier_reports<'a>(
     context: &DrillContext<'_>,
@@ -103,9 +120,8 @@ fn replace_earlier_reports<'a>(
     let mut replaced = Vec::new();
     for (drill, name) in runs {
         let dir = context.report_dir.join(name);
-        if dir.join(files::JSON).exists() {
-            let report =
-                no_result(context, drill, "it is still running, or was stopped".to_owned())?;
+        if files::archive(&dir)? {
+            let report = no_result(context, drill, "it is still running, or was stopped");
             files::write(&dir, &report)?;
             replaced.push((name.to_owned(), report));
         }
@@ -116,20 +132,21 @@ fn replace_earlier_reports<'a>(
     Ok(())
 }
 
-pub(super) fn no_result(
+pub(super) fn no_result(context: &DrillContext<'_>, drill: &str, reason: &str) -> DrillReport {
+    summary::without_result(context.metadata(drill, "No result"), reason.to_owned(), None)
+}
+
+/// Returns the report of a drill that an error has just ended. It is inconclusive if other work explains a timeout.
+pub(super) fn after_error(
     context: &DrillContext<'_>,
     drill: &str,
-    reason: String,
-) -> anyhow::Result<DrillReport> {
-    let metadata = RunMetadata {
-        drill: drill.to_owned(),
-        about: "No result".to_owned(),
-        began: time::OffsetDateTime::now_utc()
-            .format(&time::format_description::well_known::Rfc3339)?,
-        seed: context.seed,
-        ..RunMetadata::default()
-    };
-    Ok(summary::without_result(metadata, reason))
+    error: &anyhow::Error,
+) -> DrillReport {
+    let may_be_timeout = error.downcast_ref().is_some_and(DrillError::may_be_timeout);
+    let load = context.load.since(Instant::now() - TIMEOUT_PERIOD);
+    let cause =
+        load.explain(Duration::ZERO..TIMEOUT_PERIOD, Duration::ZERO).filter(|_| may_be_timeout);
+    summary::without_result(context.metadata(drill, "No result"), format!("{error:#}"), cause)
 }
 
 fn show(context: &DrillContext<'_>, report: &DrillReport, name: &str) -> anyhow::Result<()> {

@@ -6,24 +6,22 @@
 
 use cli::interrupt::Interrupt;
 use drills::{
-    application::{
-        ApplicationError,
-        steps::{ApplicationDrill, StepsError},
-        target::FaultTarget,
-    },
+    application::steps::{ApplicationDrill, StepsError},
+    drill::DrillError,
     processes::progress::ProgressReporter,
     report::{
         DatacenterReport, DrillReport,
         datacenters::{self, LeftOutDatacenter},
         files,
     },
+    target::application::ApplicationTarget,
 };
 use topology::Datacenter;
 
 use super::{
     DrillContext,
     application_run::{plan_name, run_drill},
-    series::{RunEnd, no_result},
+    series::{RunEnd, after_error, no_result},
 };
 
 /// A drill, adapted to each of its targets.
@@ -84,7 +82,7 @@ impl Turns {
         &self,
         context: &DrillContext<'_>,
         (name, default): (&str, &Datacenter),
-        target: &mut impl FaultTarget,
+        target: &mut impl ApplicationTarget,
         interrupt: &mut Interrupt,
     ) -> anyhow::Result<RunEnd> {
         if let ([only], []) = (self.drills.as_slice(), self.left_out.as_slice()) {
@@ -93,7 +91,7 @@ impl Turns {
 
         let not_run =
             |drill| without_result(context, drill, target, "it did not get to this datacenter");
-        let mut turns = self.drills.iter().map(not_run).collect::<anyhow::Result<Vec<_>>>()?;
+        let mut turns = Vec::from_iter(self.drills.iter().map(not_run));
         let combine = |turns: &[_]| datacenters::combine(turns, &self.left_out, default.as_str());
         let mut is_aborted = false;
         for (index, drill) in self.drills.iter().enumerate() {
@@ -102,7 +100,7 @@ impl Turns {
             let damage = target.not_recovered().join(", ");
             if index > 0 && !damage.is_empty() {
                 let reason = format!("after an earlier turn, {damage}");
-                turns[index] = without_result(context, drill, target, &reason)?;
+                turns[index] = without_result(context, drill, target, &reason);
                 continue;
             }
 
@@ -119,17 +117,20 @@ impl Turns {
                 Ok(None) if index == 0 => return Ok(RunEnd::Interrupted),
                 Ok(None) => {
                     is_aborted = true;
-                    turns[index] = without_result(context, drill, target, "it was interrupted")?;
+                    turns[index] = without_result(context, drill, target, "it was interrupted");
                 }
                 Err(error) => match error.downcast_ref() {
-                    // The other turns would wait for the same probe.
-                    Some(ApplicationError::Probe { .. }) if index == 0 => return Err(error),
+                    // The other turns would wait for the same problem.
+                    Some(DrillError::Probe { .. } | DrillError::NotWorking(_)) if index == 0 => {
+                        return Err(error);
+                    }
                     cause => {
                         context.progress.step(&format!("no result for {dc}: {error:#}"));
                         // The next fault would come on top of one that is still in place.
-                        is_aborted = matches!(cause, Some(ApplicationError::Clear { .. }));
-                        turns[index] =
-                            without_result(context, drill, target, &format!("{error:#}"))?;
+                        is_aborted = matches!(cause, Some(DrillError::Clear { .. }));
+                        let plan = plan_name(drill, target);
+                        turns[index].report =
+                            DrillReport { plan, ..after_error(context, &script.name, &error) };
                     }
                 },
             }
@@ -151,10 +152,10 @@ impl Turns {
 fn without_result(
     context: &DrillContext<'_>,
     drill: &ApplicationDrill,
-    target: &impl FaultTarget,
+    target: &impl ApplicationTarget,
     reason: &str,
-) -> anyhow::Result<DatacenterReport> {
-    let report = no_result(context, &drill.script.name, reason.to_owned())?;
+) -> DatacenterReport {
+    let report = no_result(context, &drill.script.name, reason);
     let report = DrillReport { plan: plan_name(drill, target), ..report };
-    Ok(DatacenterReport { name: drill.dc.to_string(), report })
+    DatacenterReport { name: drill.dc.to_string(), report }
 }

@@ -81,7 +81,6 @@ fn agents_accept_the_configuration_of_containers() {
         base: None,
         subnet: subnet::DEFAULT,
         audience: Audience::Users,
-        relayed: RelayScope::Off,
         now: OffsetDateTime::now_utc(),
     };
     for node in &compose::render(&settings).unwrap().layout.nodes {

@@ -7,13 +7,10 @@ use std::{
 
 use anyhow::bail;
 use cli::flags::{Flag, ParsedArgs};
-use drills::{
-    compose::{
-        self, project,
-        subnet::{self, Subnet},
-        wait,
-    },
-    processes::RelayScope,
+use drills::compose::{
+    self, project,
+    subnet::{self, Subnet},
+    wait,
 };
 use host::programs;
 
@@ -64,7 +61,6 @@ pub(super) fn render(
         base: args.value("base").map(str::to_owned),
         subnet: subnet(args)?,
         audience: compose::Audience::Users,
-        relayed: RelayScope::Off,
         now: time::OffsetDateTime::now_utc(),
     };
     let rendered = compose::render(&settings)?;

@@ -36,7 +36,7 @@ within = "1s"
 const INJECT: &str = "for to in lost lost away; do mv store/$(ls store | head -1) $to; done; \
                       cp store/$(ls store | head -1) twice; echo $CAUSEWAY_FAULT $CAUSEWAY_TARGETS >injected; \
                       echo done: moved";
-const CLEAR: &str = "cp away/* store; touch cleared";
+const CLEAR: &str = "PASSWORD=hunter2 cp away/* store; touch cleared";
 
 fn start(dir: &Path, run: &TopologyRun, flags: &[&str]) -> Child {
     for name in ["store", "lost", "away", "twice"] {
@@ -76,7 +76,14 @@ fn the_report_names_exactly_the_records_that_the_fault_took() {
     assert!(step["what"].as_str().unwrap().starts_with("step: expect"), "{report}");
     assert_eq!(step["verdict"], "not-tested");
     assert_eq!(report["broken"][0]["effect"], r#"-inject printed "done: moved""#);
+    assert_eq!(report["application"]["verdict"], "exceeded");
+    assert!(
+        report["probes"][0].as_str().unwrap().starts_with("orders: the command touch every"),
+        "{report}"
+    );
+    assert!(report["operator"].as_str().unwrap().contains('@'), "{report}");
     let page = fs::read_to_string(dir.join("reports/mine/report.html")).unwrap();
+    assert!(page.contains("cp away/* store") && !page.contains("hunter2"), "{page}");
     assert!(page.contains("orders lost 2 of") && page.contains("Probe orders"), "{page}");
 }
 

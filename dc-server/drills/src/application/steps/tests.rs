@@ -1,7 +1,7 @@
 //! Which steps and places a drill has in a Compose project.
 
 use super::*;
-use crate::application::compose::sample;
+use crate::target::compose::sample;
 
 const DATA_PROBE: &str = "[[probe]]\nname = 'orders'\nfrom = 'web2'\n\
                           write = { command = 'add {record}' }\nlist = { command = 'ls' }";

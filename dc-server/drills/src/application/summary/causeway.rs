@@ -51,7 +51,7 @@ pub(super) fn reactions(history: &DrillHistory, moves: &[StateLane]) -> Vec<Stri
         let injection = fault.injected_at - fault.started_at;
         if injection >= INJECTION_MIN {
             parts.push(format!(
-                "These times include {} for the injection.",
+                "These times count from the start of the injection, which took {}.",
                 format_seconds(injection)
             ));
         }

@@ -9,10 +9,13 @@ use answers::status::Health;
 
 use super::ApplicationHistory;
 use crate::{
-    application::outage::AttemptResult,
+    application::outage::{Attempt, AttemptResult},
     drill::{blast_radius::datacenter_of, history::LookupResult, limits::forecasts::NOTHING},
     report::{HealthSpan, LaneState, StateLane, StateSpan},
 };
+
+/// An attempt that succeeds later than this is shown as waiting. The default timeout of a request is as long.
+const SLOW_ATTEMPT: Duration = Duration::from_secs(2);
 
 /// The datacenters that answered a lookup at a time; `None` if the agent did not respond.
 type LookupAnswer = (Duration, Option<String>);
@@ -42,13 +45,21 @@ fn spans(
 
 pub(super) fn probes(history: &ApplicationHistory) -> Vec<StateLane> {
     let lanes = history.probes.iter().map(|probe| {
-        let states = probe.attempts.iter().map(|attempt| {
-            let (state, text) = match attempt.result {
-                AttemptResult::Passed => (LaneState::Good, "works"),
-                AttemptResult::Failed(_) => (LaneState::Bad, "fails"),
-                AttemptResult::Skipped => (LaneState::Unknown, "not run"),
-            };
-            (attempt.start, state, text.to_owned())
+        // Attempts overlap, and a slow one only shows at its end that the application works.
+        let mut shown_from = Duration::ZERO;
+        let changes =
+            probe.attempts.iter().flat_map(|Attempt { start, end, result, .. }| match result {
+                AttemptResult::Passed if *end - *start > SLOW_ATTEMPT => {
+                    vec![(*start, LaneState::Changed, "waits"), (*end, LaneState::Good, "works")]
+                }
+                AttemptResult::Passed => vec![(*end, LaneState::Good, "works")],
+                AttemptResult::Failed(_) => vec![(*start, LaneState::Bad, "fails")],
+                AttemptResult::Skipped => vec![(*start, LaneState::Unknown, "not run")],
+            });
+        let states = changes.filter_map(|(at, state, text)| {
+            let is_outdated = at < shown_from && state == LaneState::Changed;
+            shown_from = shown_from.max(at);
+            (!is_outdated).then(|| (shown_from, state, text.to_owned()))
         });
         let title = format!("Probe {}", probe.probe.name);
         StateLane { title, name: String::new(), spans: spans(history, states) }
@@ -80,7 +91,9 @@ pub(super) fn detection(verdicts: &[HealthSpan]) -> Vec<StateLane> {
 /// Returns who answered the lookups of each service in each datacenter, where that has changed.
 pub(super) fn lookups(history: &ApplicationHistory) -> Vec<StateLane> {
     let mut answers: BTreeMap<(&str, &str), Vec<LookupAnswer>> = BTreeMap::new();
-    for lookup in history.causeway.lookups.iter().filter(|it| it.start >= history.measured_from) {
+    for lookup in
+        history.causeway.lookups.iter().filter(|it| it.start >= history.causeway.measured_from)
+    {
         let answer = match &lookup.result {
             LookupResult::Instances { labels, .. } => {
                 let datacenters: BTreeSet<_> =

@@ -54,9 +54,15 @@ pub(super) fn add(report: &mut DrillReport, probe: &ProbeHistory, history: &Appl
         }
     };
     let limit = format!("at most {}", duration::format(*outage_max));
-    report.add_limits([
-        LimitResult::new(format!("longest outage of {name}"), limit, found).as_headline()
-    ]);
+    let exceeded =
+        outages.iter().filter(|outage| !outage.has_ended || outage.duration() > *outage_max);
+    let causes = exceeded.map(|outage| {
+        faults.load.explain(outage.from..outage.to, outage.duration().saturating_sub(*outage_max))
+    });
+    let cause = causes.collect::<Option<Vec<_>>>().and_then(|mut causes| causes.pop());
+    report.add_limits([LimitResult::new(format!("longest outage of {name}"), limit, found)
+        .excused_by(cause)
+        .as_headline()]);
 
     let count = |result: fn(&AttemptResult) -> bool| {
         probe.attempts.iter().filter(|it| result(&it.result)).count()

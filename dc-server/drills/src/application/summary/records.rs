@@ -30,12 +30,16 @@ pub(super) fn add(
     // The lists that were made can exceed a limit. Meeting it takes all of them.
     let mut add_limit = |what: &str, max: u16, found: &[u32], error: Option<Measurement>| {
         let is_within = found.len() <= max.into();
-        let measurement = error.filter(|_| is_within).unwrap_or_else(|| {
+        let error = error.filter(|_| is_within);
+        // A list may have timed out, but the machine never excuses a record that is gone.
+        let cause = error.as_ref().and_then(|_| faults.explain_end());
+        let measurement = error.unwrap_or_else(|| {
             report.figures.insert(format!("{name}_{}", what.replace(' ', "_")), found.len() as f64);
             Measurement::of(is_within, format!("{} of {acknowledged}", found.len()))
         });
         let limit =
-            LimitResult::new(format!("{what} of {name}"), format!("at most {max}"), measurement);
+            LimitResult::new(format!("{what} of {name}"), format!("at most {max}"), measurement)
+                .excused_by(cause);
         // Missing records would be lost in a real disaster, so the page must not only show "0 lost".
         let headline = what == LOST || (what == MISSING && !limit.is_met());
         report.add_limits([LimitResult { headline, ..limit }]);

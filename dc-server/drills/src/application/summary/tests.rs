@@ -5,13 +5,13 @@ use expect_test::expect;
 use super::*;
 use crate::{
     application::{
-        evidence::{ObservedEffect, PacketCounts},
         outage::tests::attempts,
         records::{ListError, count},
     },
-    drill::history::{InjectedFault, LookupMethod, LookupResult},
+    drill::history::{ExpectationResult, InjectedFault, LookupMethod, LookupResult},
     drill::sample::{self, ms},
     report::Verdict,
+    target::evidence::PacketCounts,
 };
 
 const DATA_PROBE: &str =
@@ -42,7 +42,6 @@ fn history(pattern: &str, stored: impl Iterator<Item = u32>) -> ApplicationHisto
         },
         probes: vec![probe],
         evidence: BTreeMap::new(),
-        measured_from: Duration::ZERO,
         events: Vec::new(),
         warnings: Vec::new(),
         notes: Vec::new(),
@@ -136,7 +135,12 @@ fn a_probe_may_stop_in_one_place_if_it_runs_in_another() {
 #[test]
 fn a_fault_must_have_an_effect() {
     let with_effect = |effect| {
-        let evidence = FaultEvidence { hit: Vec::new(), spared: Vec::new(), effect };
+        let evidence = FaultEvidence {
+            hit: Vec::new(),
+            spared: Vec::new(),
+            effect,
+            commands: Default::default(),
+        };
         ApplicationHistory { evidence: [(0, evidence)].into(), ..history("......", 0..40) }
     };
     for effect in
@@ -166,7 +170,16 @@ fn records_that_cannot_be_listed_during_a_fault_count_as_missing() {
 fn a_fault_of_the_users_program_must_be_noticed_or_reported() {
     let passes = |pattern, done: Option<&str>| {
         let effect = ObservedEffect::Indirect(done.map(str::to_owned));
-        let evidence = [(0, FaultEvidence { hit: Vec::new(), spared: Vec::new(), effect })].into();
+        let evidence = [(
+            0,
+            FaultEvidence {
+                hit: Vec::new(),
+                spared: Vec::new(),
+                effect,
+                commands: Default::default(),
+            },
+        )]
+        .into();
         report_of(&ApplicationHistory { evidence, ..history(pattern, 0..40) }).has_passed()
     };
     assert!(!passes("......", None));
@@ -184,4 +197,36 @@ fn the_answers_say_how_long_lookups_stayed_away_after_the_fault() {
     let answers = report_of(&history).answers.join("\n");
     let sentence = "Lookups of web in dc1 moved back to dc2 8.0 s after the end of the fault.";
     assert!(answers.contains(sentence), "{answers}");
+}
+
+#[test]
+fn other_work_excuses_an_outage_but_no_lost_record() {
+    let verdict = |stored: u32| {
+        let mut history = history("...xxxxxxxxxxxx......", 0..stored);
+        history.causeway.load = crate::drill::machine_load::tests::load(0..60, 90);
+        report_of(&history).verdict
+    };
+    assert_eq!([verdict(40), verdict(20)], [Verdict::Inconclusive, Verdict::Exceeded]);
+}
+
+#[test]
+fn the_application_can_meet_its_limits_while_causeway_does_not() {
+    let mut history = history("......", 0..40);
+    let detection = ExpectationResult { met_at: None, ..sample::history().expectations.remove(0) };
+    history.causeway.expectations.push(detection);
+    let report = report_of(&history);
+    assert_eq!((report.application, report.verdict), (Some(Verdict::Met), Verdict::Exceeded));
+    assert_eq!(
+        report.limits.last().unwrap().title(),
+        "not all remote servers marked dc2 as lost in time"
+    );
+}
+
+#[test]
+fn a_slow_attempt_does_not_show_a_working_application() {
+    let mut history = history("......", 0..40);
+    history.probes[0].attempts[2..5].iter_mut().for_each(|attempt| attempt.end = ms(5_000));
+    let spans = report_of(&history).lanes.remove(0).spans;
+    let shown = Vec::from_iter(spans.iter().map(|span| (span.text.as_str(), span.from_seconds)));
+    assert_eq!(shown, [("works", -3.0), ("waits", -1.0), ("works", 2.0)]);
 }

@@ -28,9 +28,12 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
                 limits.callers,
                 history.seconds_since_fault(*from)
             );
-            results.extend(limits.errors_max.map(|max| errors(&whose, &requests, max)));
+            let excuse = |limit: LimitResult| {
+                limit.excused_by(history.load.explain(time.clone(), Duration::ZERO))
+            };
+            results.extend(limits.errors_max.map(|max| excuse(errors(&whose, &requests, max))));
             if limits.share != (0..=100) {
-                results.push(share(&whose, &requests, *from, limits));
+                results.push(excuse(share(&whose, &requests, *from, limits)));
             }
         }
     }
@@ -46,6 +49,7 @@ fn errors(whose: &str, requests: &[&CallerRequest], max: u16) -> LimitResult {
         Measurement::of(percent < f64::from(max), format!("{percent:.1} % of {}", requests.len()))
     };
     LimitResult::new(format!("few requests of {whose} fail"), format!("below {max} %"), found)
+        .failing_as(&format!("too many requests of {whose} failed"))
 }
 
 fn share(
@@ -76,7 +80,10 @@ fn share(
         Measurement::of(is_within, format!("{lowest:.0} to {highest:.0} %"))
     };
     let what = format!("{} answers its share of the requests of {whose}", limits.answered_by);
-    LimitResult::new(what, format!("{min} to {max} %"), found)
+    LimitResult::new(what, format!("{min} to {max} %"), found).failing_as(&format!(
+        "{} answered another share of the requests of {whose}",
+        limits.answered_by
+    ))
 }
 
 #[cfg(test)]

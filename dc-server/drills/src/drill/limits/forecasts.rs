@@ -1,6 +1,9 @@
 //! Compares what the federation has predicted before a fault with the lookups afterwards.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use super::quote_first;
 use crate::{
@@ -35,7 +38,17 @@ pub(crate) struct ForecastMistake<'a> {
 
 /// Returns `None` if no fault lasted until its forecast was due.
 pub(super) fn evaluate(history: &DrillHistory) -> Option<LimitResult> {
-    let ForecastCheck { compared, mistakes, missing } = check(history);
+    let ForecastCheck { compared, mut mistakes, missing } = check(history);
+    // A forecast does not count the instances of a lost datacenter, which callers still get as the last resort.
+    mistakes.retain(|mistake| !mistake.is_last_resort);
+    let explain = |mistake: &ForecastMistake<'_>| {
+        history.load.explain(mistake.lookup.start..mistake.lookup.end, Duration::ZERO)
+    };
+    let cause = mistakes
+        .iter()
+        .map(explain)
+        .collect::<Option<Vec<_>>>()
+        .and_then(|mut causes| causes.pop());
     let mistakes =
         mistakes.into_iter().map(|ForecastMistake { fault, lookup, predicted, found, .. }| {
             let ServiceLookup { via, service, method, .. } = lookup;
@@ -47,10 +60,18 @@ pub(super) fn evaluate(history: &DrillHistory) -> Option<LimitResult> {
     let wrong = Vec::from_iter(mistakes);
     let what = "the forecast was right";
     match missing.into_iter().next().filter(|_| wrong.is_empty()) {
-        Some(reason) => Some(LimitResult::new(what, "0", Measurement::Missing(reason))),
+        Some(reason) => {
+            let unanswered =
+                history.forecasts.iter().find(|forecast| forecast.predictions.is_err())?;
+            let asked_at = history.faults[unanswered.fault].started_at;
+            let cause = history.load.explain(asked_at..asked_at, Duration::ZERO);
+            Some(LimitResult::new(what, "0", Measurement::Missing(reason)).excused_by(cause))
+        }
         None => (compared > 0).then(|| {
             let measured = format!("{} of {compared} wrong{}", wrong.len(), quote_first(&wrong));
             LimitResult::new(what, "0", Measurement::of(wrong.is_empty(), measured))
+                .failing_as("the forecast was wrong")
+                .excused_by(cause)
         }),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::none_of;
+use super::{none_in_time, none_of};
 use crate::{
     drill::history::{DrillHistory, LockEndReason, LockHolding, RecordedOperation},
     report::LimitResult,
@@ -43,16 +43,35 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
         holding.end_reason == LockEndReason::SessionEnded
             && !history.was_unresponsive(&holding.via.label, holding.renewed, holding.end)
     });
-    let ended_early: Vec<String> = ended_early
+    let ended_early: Vec<_> = ended_early
         .map(|holding| {
             let at = history.seconds_since_fault(holding.end);
-            format!("{} for {} at {at:.1} s", holding.via.label, holding.lock_name())
+            (
+                holding.renewed..holding.end,
+                format!("{} for {} at {at:.1} s", holding.via.label, holding.lock_name()),
+            )
         })
         .collect();
     vec![
-        none_of("no lock has two holders at the same time", &shared, count),
-        none_of("the fencing numbers of every lock increase", &disordered, count),
-        none_of("no session of an unaffected node ends before its TTL", &ended_early, count),
+        none_of(
+            ["no lock has two holders at the same time", "a lock had two holders at the same time"],
+            &shared,
+            count,
+        ),
+        none_of(
+            ["the fencing numbers of every lock increase", "a fencing number did not increase"],
+            &disordered,
+            count,
+        ),
+        none_in_time(
+            history,
+            [
+                "no session of an unaffected node ends before its TTL",
+                "sessions of unaffected nodes ended early",
+            ],
+            ended_early,
+            count,
+        ),
     ]
 }
 
@@ -62,9 +81,12 @@ pub(super) fn no_errors_for_holders(history: &DrillHistory) -> Option<LimitResul
         |it: &&RecordedOperation| !history.faults.iter().any(|fault| fault.explains_failure(it));
     let requests: Vec<_> = history.holder_requests.iter().filter(is_unaffected).collect();
     let failed =
-        requests.iter().filter(|it| !it.succeeded()).map(|it| super::describe(history, it));
-    let what = "no holder of a lock in another site sees an error";
-    (!requests.is_empty()).then(|| none_of(what, &Vec::from_iter(failed), requests.len()))
+        requests.iter().filter(|it| !it.succeeded()).map(|it| super::violation(history, it));
+    let wording = [
+        "no holder of a lock in another site sees an error",
+        "holders of a lock in another site saw errors",
+    ];
+    (!requests.is_empty()).then(|| none_in_time(history, wording, failed.collect(), requests.len()))
 }
 
 /// Whether the datacenter lost its data, including the lock, after the lock was acquired.

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use super::{none_of, zero_limit};
+use super::none_in_time;
 use crate::{
     drill::{
         blast_radius::datacenter_of,
@@ -68,17 +68,24 @@ fn steps(history: &DrillHistory) -> LimitResult {
             let at = history.seconds_since_fault(lookup.start);
             let service = &lookup.service;
             let via = &lookup.via.label;
-            jumps.push(format!("{service} via {via} at {at:.1} s: {known:.0} to {part:.0} %"));
+            jumps.push((
+                lookup.start..lookup.end,
+                format!("{service} via {via} at {at:.1} s: {known:.0} to {part:.0} %"),
+            ));
         }
     }
     let count = history.lookups.iter().filter_map(labels).count();
-    none_of("no step of the drain moves more than its part of the lookups", &jumps, count)
+    let wording = [
+        "no step of the drain moves more than its part of the lookups",
+        "a step of the drain moved too many lookups",
+    ];
+    none_in_time(history, wording, jumps, count)
 }
 
 /// Lookups that left a datacenter must not return to the first few of its instances.
 fn early_returns(history: &DrillHistory) -> Option<LimitResult> {
     let mut early = Vec::new();
-    let mut is_tested = false;
+    let mut count = 0;
     for lookup in &history.lookups {
         let Some(labels) = labels(lookup) else { continue };
         let home = lookup.via.dc.as_str();
@@ -100,12 +107,18 @@ fn early_returns(history: &DrillHistory) -> Option<LimitResult> {
         if !is_partial || lookup.start < since + DETECTION {
             continue;
         }
-        is_tested = true;
+        count += 1;
         if part_in(labels, home) > 0.0 {
             let at = history.seconds_since_fault(lookup.start);
-            early.push(format!("{} via {} at {at:.1} s", lookup.service, lookup.via.label));
+            early.push((
+                lookup.start..lookup.end,
+                format!("{} via {} at {at:.1} s", lookup.service, lookup.via.label),
+            ));
         }
     }
-    let what = "no lookups return to the first few instances";
-    is_tested.then(|| zero_limit(what, &early))
+    let wording = [
+        "no lookups return to the first few instances",
+        "lookups returned to the first few instances",
+    ];
+    (count > 0).then(|| none_in_time(history, wording, early, count))
 }

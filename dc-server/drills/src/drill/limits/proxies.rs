@@ -1,8 +1,8 @@
 //! The limits for requests through the proxies of a service mesh.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
-use super::{format_seconds, none_of, zero_limit};
+use super::{format_seconds, none_in_time, none_of, zero_limit};
 use crate::{
     drill::history::{DrillHistory, ProxyCall, ProxyClientHistory},
     processes::proxies::UpstreamRoute,
@@ -24,26 +24,30 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
         results.push(no_denied_responses(history));
     }
     results.extend(history.final_state.processes.iter().map(|processes| {
-        zero_limit("no proxy fails because of a certificate", &processes.certificate_errors)
+        zero_limit(
+            ["no proxy fails because of a certificate", "proxies failed because of a certificate"],
+            &processes.certificate_errors,
+        )
     }));
     results
 }
 
-/// Returns the client that waited longest for a response, and how long. The time in which its own
+/// Returns the client that waited longest for a response, and when. The time in which its own
 /// sidecar was the target of a fault, or no instance was reachable, does not count.
 pub(in crate::drill) fn longest_outage(
     history: &DrillHistory,
-) -> Option<(&ProxyClientHistory, Duration)> {
+) -> Option<(&ProxyClientHistory, Range<Duration>)> {
     let longest = |client: &ProxyClientHistory| {
         let mut since = client.calls.first().map_or(Duration::ZERO, |call| call.start);
-        let mut longest = Duration::ZERO;
+        let mut longest = since..since;
         for ProxyCall { start, end, result } in &client.calls {
             let UpstreamRoute { dc, sidecar, destination, .. } = &client.route;
             let is_target = history.was_unresponsive(sidecar, *start, *end)
                 || history.was_unreachable(destination, dc, *start..*end);
-            if !is_target {
-                // Requests that hang end after the others have stopped.
-                longest = longest.max((*end).min(history.ended).saturating_sub(since));
+            // Requests that hang end after the others have stopped.
+            let until = (*end).min(history.ended);
+            if !is_target && until.saturating_sub(since) > longest.end - longest.start {
+                longest = since..until;
             }
             if is_target || result.is_ok() {
                 since = *end;
@@ -52,11 +56,14 @@ pub(in crate::drill) fn longest_outage(
         longest
     };
     let allowed = history.proxy_clients.iter().filter(|client| client.route.is_allowed);
-    allowed.map(|client| (client, longest(client))).max_by_key(|(_, outage)| *outage)
+    allowed
+        .map(|client| (client, longest(client)))
+        .max_by_key(|(_, outage)| outage.end - outage.start)
 }
 
 fn outage(history: &DrillHistory) -> Option<LimitResult> {
-    let (client, longest) = longest_outage(history)?;
+    let (client, period) = longest_outage(history)?;
+    let longest = period.end - period.start;
     let silent = history.proxy_clients.iter().find(|it| it.route.is_allowed && it.calls.is_empty());
     let found = match silent {
         Some(silent) => Measurement::Missing(format!("no request was sent: {}", silent.route)),
@@ -66,27 +73,45 @@ fn outage(history: &DrillHistory) -> Option<LimitResult> {
         }
     };
     let limit = format!("within {}", format_seconds(OUTAGE_MAX));
-    Some(LimitResult::new("requests through proxies continue", limit, found))
+    let cause = history.load.explain(period, longest.saturating_sub(OUTAGE_MAX));
+    Some(
+        LimitResult::new("requests through proxies continue", limit, found)
+            .failing_as("requests through proxies stopped")
+            .excused_by(cause),
+    )
 }
 
 fn no_unaffected_failures(history: &DrillHistory) -> LimitResult {
     let mut failed = Vec::new();
+    let mut misrouted = Vec::new();
     let mut count = 0;
     for ProxyClientHistory { route, calls } in &history.proxy_clients {
         for call in calls.iter().filter(|_| route.is_allowed) {
             count += 1;
             let is_explained = || history.faults.iter().any(|it| it.explains_call(route, call));
-            let reason = match &call.result {
-                Ok(identity) if identity.service == route.destination => continue,
-                Ok(identity) => &format!("{} responded", identity.service),
-                Err(_) if is_explained() => continue,
-                Err(reason) => reason,
-            };
             let at = history.seconds_since_fault(call.start);
-            failed.push(format!("{route} at {at:.1} s: {reason}"));
+            match &call.result {
+                Ok(identity) if identity.service != route.destination => {
+                    misrouted.push(format!("{route} at {at:.1} s: {} responded", identity.service));
+                }
+                Err(reason) if !is_explained() => {
+                    failed.push((call.start..call.end, format!("{route} at {at:.1} s: {reason}")));
+                }
+                Ok(_) | Err(_) => {}
+            }
         }
     }
-    none_of("no requests through proxies to unaffected services fail", &failed, count)
+    let what = "no requests through proxies to unaffected services fail";
+    if misrouted.is_empty() {
+        none_in_time(
+            history,
+            [what, "requests through proxies to unaffected services failed"],
+            failed,
+            count,
+        )
+    } else {
+        none_of([what, "requests through proxies reached another service"], &misrouted, count)
+    }
 }
 
 fn no_denied_responses(history: &DrillHistory) -> LimitResult {
@@ -102,7 +127,11 @@ fn no_denied_responses(history: &DrillHistory) -> LimitResult {
             reached.push(format!("{} reached {instance}.{dc} at {at:.1} s", route.sidecar));
         }
     }
-    none_of("no request reaches a denied service", &reached, count)
+    none_of(
+        ["no request reaches a denied service", "requests reached a denied service"],
+        &reached,
+        count,
+    )
 }
 
 #[cfg(test)]

@@ -6,12 +6,16 @@
 //! check-and-set, and must be linearizable.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
 
 use answers::kv::KvEntry;
 use api::drill::KEY_PREFIX;
+use tokio::time::sleep;
 use topology::Datacenter;
 
 use super::{ANSWER_TIMEOUT, ClientContext, answer_age, error_outcome, ticker, transport_outcome};
@@ -51,9 +55,17 @@ impl KeyClient {
         Self { context: desk, agents: entries, to, number, sent, last_own, operations }
     }
 
-    pub(super) async fn run(mut self, every: Duration) -> DrillHistory {
-        let mut tick = ticker(every);
+    /// Starts its part of the `rate` of all `clients`.
+    pub(super) async fn run(mut self, clients: usize, rate: Arc<AtomicU32>) -> DrillHistory {
+        let interval =
+            |clients: usize| Duration::from_secs(clients as u64) / rate.load(Ordering::Relaxed);
+        // The clients take turns, because the machine has to carry a steady load, and no bursts.
+        sleep(interval(self.number)).await;
+        let mut tick = ticker(interval(clients));
         for turn in (0..6).cycle() {
+            if tick.period() != interval(clients) {
+                tick = ticker(interval(clients));
+            }
             if !self.context.next_tick(&mut tick).await {
                 break;
             }

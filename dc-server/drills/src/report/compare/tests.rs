@@ -82,6 +82,6 @@ fn a_limit_that_is_no_longer_tested_is_a_regression() {
 #[test]
 fn a_run_without_a_result_is_a_regression() {
     let metadata = RunMetadata { drill: sample::report().drill, ..RunMetadata::default() };
-    let aborted = without_result(metadata, "it was interrupted".to_owned());
+    let aborted = without_result(metadata, "it was interrupted".to_owned(), None);
     assert!(!compare(&[sample::report()], &[sample::report(), aborted]).passed);
 }

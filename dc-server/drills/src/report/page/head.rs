@@ -29,7 +29,7 @@ pub(super) fn section(report: &DrillReport) -> Markup {
             @if !listed.is_empty() {
                 ul.exceeded {
                     @for limit in listed {
-                        li { b { (limit.what) } ": " (limit.measured) " (limit: " (limit.limit) ")" }
+                        li { b { (limit.title()) } ": " (limit.measured) " (limit: " (limit.limit) ")" }
                     }
                     @if !more.is_empty() { li { "The table of limits has " (more.len()) " more." } }
                 }
@@ -54,7 +54,7 @@ fn card(limit: &LimitResult) -> Markup {
     let (value, reason) = limit.measured.split_once(": ").unwrap_or((&limit.measured, ""));
     html! {
         div class=(verdict_class(limit.verdict)) {
-            dt { (limit.what) " (limit: " (limit.limit) ")" @if !reason.is_empty() { ": " (reason) } }
+            dt { (limit.title()) " (limit: " (limit.limit) ")" @if !reason.is_empty() { ": " (reason) } }
             dd { (value) }
         }
     }

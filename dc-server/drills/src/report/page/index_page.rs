@@ -63,7 +63,8 @@ fn table(entries: &[(String, DrillReport)]) -> Markup {
 fn limits_summary(report: &DrillReport) -> String {
     let all = report.limits.len();
     match (report.count(Verdict::Exceeded), report.count(Verdict::NotTested)) {
-        (0, 0) => format!("{all} met"),
+        (0, 0) if report.count(Verdict::Inconclusive) == 0 => format!("{all} met"),
+        (0, 0) => format!("{} of {all} inconclusive", report.count(Verdict::Inconclusive)),
         (0, untested) => format!("{untested} of {all} not tested"),
         (exceeded, _) => format!("{exceeded} of {all} exceeded"),
     }

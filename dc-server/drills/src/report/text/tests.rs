@@ -27,14 +27,22 @@ fn summary_shows_timeline_limits_and_result() {
           FAIL    no acknowledged write is lost        0           1 of 96
 
         Figures
+          The counts include the failures that the faults are meant to cause. Only the limits judge.
                 2.20 s  detection
                  1,384  failed writes
+
+        Details
+          Drill     lose-datacenter
+          Plan      two-dc
+          Seed      7
+          Causeway  0.1.0
+          Started   2026-12-19T00:51:15Z
 
         Findings
           -  dc2: key a/1 was acknowledged, but is missing
 
         1 of 2 limits was exceeded.
-          no acknowledged write is lost: 1 of 96
+          no acknowledged write is lost: 1 of 96 (limit: 0)
     "#]]
     .assert_eq(&write(&sample::report(), TextFormat::PIPE));
 }

@@ -105,7 +105,7 @@ pub(crate) struct Runner<'a, T, C> {
     inspected: Instant,
     /// The datacenters that were healthy before the first fault. Only these have to be healthy again.
     healthy: Vec<Datacenter>,
-    /// The datacenters whose lookups have to return.
+    /// The datacenters of an application whose lookups have to return, because the drill must leave it as it was.
     drained: BTreeSet<Datacenter>,
     /// By their index in the history.
     active: Vec<(usize, &'a DrillFault)>,
@@ -236,6 +236,11 @@ impl<'a, T: FaultTarget, C: DrillClients> Runner<'a, T, C> {
                 self.target.inject(index, fault).await?;
             }
             self.run_for("link down", *down).await?;
+            // The clients of a test federation also see what follows, so its link stays down until a step clears the fault.
+            if !C::IS_APPLICATION {
+                self.note_injected(index);
+                return Ok(());
+            }
         } else if fault.kind().lasts() {
             return Ok(());
         }
@@ -289,14 +294,18 @@ impl<'a, T: FaultTarget, C: DrillClients> Runner<'a, T, C> {
         self.active.push((index, fault));
         let silenced = self.target.inject(index, part).await?;
 
-        let injected_at = self.now();
-        self.history.faults[index].injected_at = injected_at;
         self.history.faults[index].affected.nodes.extend(silenced);
-        self.clients.note_change(injected_at);
-        if fault.kind().lookups == LookupEffect::Drain {
+        self.note_injected(index);
+        if C::IS_APPLICATION && fault.kind().lookups == LookupEffect::Drain {
             self.drained.extend(fault.selectors().map(|selector| selector.dc.clone()));
         }
         Ok(Some(index))
+    }
+
+    fn note_injected(&mut self, index: usize) {
+        let now = self.now();
+        self.history.faults[index].injected_at = now;
+        self.clients.note_change(now);
     }
 
     /// Holds and clears one kind of fault or all, and waits for the recovery if no fault is left.

@@ -51,8 +51,12 @@ pub async fn until_ready(
     let start = Instant::now();
     let monitor = LoadMonitor::start();
     if let Err(missing) = retry(FEDERATION_TIMEOUT, federation).await {
-        let is_starved = monitor.since(start).waiting_part(Duration::ZERO..FEDERATION_TIMEOUT) > WAITING_PART_MAX;
-        return Err(NoAnswerError { missing, advice: if is_starved { STARVED } else { "Read the logs of the containers" } });
+        let is_starved = monitor.since(start).waiting_part(Duration::ZERO..FEDERATION_TIMEOUT)
+            > WAITING_PART_MAX;
+        return Err(NoAnswerError {
+            missing,
+            advice: if is_starved { STARVED } else { "Read the logs of the containers" },
+        });
     }
     progress.step("The federation answers.");
 

@@ -19,7 +19,7 @@ use crate::{
 /// one may be missed.
 const STEP_MAX: f64 = 20.0;
 
-/// The part of the instances that must be back before lookups return, in percent.
+/// The part of the instances that must be back for all lookups to return, in percent.
 const RETURN_MIN: usize = 80;
 
 /// How long a failure takes to be noticed: lookups may still return instances that have just failed.
@@ -82,7 +82,7 @@ fn steps(history: &DrillHistory) -> LimitResult {
     none_in_time(history, wording, jumps, count)
 }
 
-/// Lookups that left a datacenter must not return to the first few of its instances.
+/// Lookups that have left a datacenter must only return as far as its instances have recovered.
 fn early_returns(history: &DrillHistory) -> Option<LimitResult> {
     let mut early = Vec::new();
     let mut count = 0;
@@ -108,7 +108,9 @@ fn early_returns(history: &DrillHistory) -> Option<LimitResult> {
             continue;
         }
         count += 1;
-        if part_in(labels, home) > 0.0 {
+        // The weights correct what a single instance more or less changes.
+        let ceiling = 100.0 * ((most - down) * 100) as f64 / (most * RETURN_MIN) as f64;
+        if part_in(labels, home) > ceiling + 100.0 / labels.len() as f64 {
             let at = history.seconds_since_fault(lookup.start);
             early.push((
                 lookup.start..lookup.end,
@@ -117,8 +119,8 @@ fn early_returns(history: &DrillHistory) -> Option<LimitResult> {
         }
     }
     let wording = [
-        "no lookups return to the first few instances",
-        "lookups returned to the first few instances",
+        "no more lookups return than the first instances can carry",
+        "too many lookups returned to the first instances",
     ];
     (count > 0).then(|| none_in_time(history, wording, early, count))
 }

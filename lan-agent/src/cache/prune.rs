@@ -14,15 +14,19 @@ use api::{
         AnswerFormat, CatalogLookup, CheckStatus, InstanceWithChecks, LookupSubject,
         PreparedQueryResult, SERF_HEALTH, Text,
     },
+    filter::without_check_status,
     rpc::Answer,
 };
 use bytes::Bytes;
 use imbl::OrdMap;
 use primitives::msgpack;
 use serde_json::{Value, json};
-use topology::{MemberStatus, PoolMember};
+use topology::{Datacenter, MemberStatus, PoolMember};
 
-use super::{CachedRead, rows};
+use super::{
+    CachedRead,
+    rows::{self, RowKey},
+};
 use crate::local::state::NodeState;
 
 /// The ID of the check that marks a known failure in an answer. The catalog has no such check.
@@ -31,6 +35,8 @@ const OBSERVED_FAILURE: &str = "causewayObservedFailure";
 /// Failed nodes and services known to this agent.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KnownFailures {
+    /// The local datacenter. Remote nodes may have the same names as local ones.
+    home: String,
     /// Names in lower case.
     nodes: BTreeSet<String>,
     /// Name of the local node in lower case.
@@ -40,7 +46,7 @@ pub struct KnownFailures {
 }
 
 impl KnownFailures {
-    pub fn collect(members: &[PoolMember], local: &NodeState) -> Self {
+    pub fn collect(home: &Datacenter, members: &[PoolMember], local: &NodeState) -> Self {
         let local_node = local.node().name.to_lowercase();
         let is_excluded = |member: &&PoolMember| {
             matches!(member.status, MemberStatus::Failed | MemberStatus::Left)
@@ -50,7 +56,7 @@ impl KnownFailures {
         // After a leave, the pool also reports the local node as left.
         let nodes = names.filter(|name| *name != local_node).collect();
         let critical = local.critical_checks().by_service_id.clone();
-        Self { nodes, me: local_node, critical }
+        Self { home: home.to_string(), nodes, me: local_node, critical }
     }
 
     /// Returns the same with the current checks of this node. Its cost does not depend on the number
@@ -61,6 +67,10 @@ impl KnownFailures {
 
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty() && self.critical.is_empty()
+    }
+
+    fn has_row(&self, row: &RowKey<'_>) -> bool {
+        row.dc.is_none_or(|dc| dc == self.home) && self.contains(row.node, row.service_id)
     }
 
     pub(crate) fn contains(&self, node: &str, service: &str) -> bool {
@@ -77,11 +87,11 @@ pub fn prune_answer(answer: &Answer, read: &CachedRead, known_failures: &KnownFa
     if known_failures.is_empty() {
         return answer.clone();
     }
-    let keep = &mut |node: &str, service: &str| !known_failures.contains(node, service);
+    let keep = &mut |row: RowKey<'_>| !known_failures.has_row(&row);
     let Some(left) = rows::retain(&answer.body, lookup, keep) else { return answer.clone() };
 
     let body = if lists_failed_instances(lookup) {
-        let has_failed = &mut |node: &str, service: &str| known_failures.contains(node, service);
+        let has_failed = &mut |row: RowKey<'_>| known_failures.has_row(&row);
         let failed = rows::retain(&answer.body, lookup, has_failed);
         let failed = as_critical(failed.as_ref().unwrap_or(&answer.body));
         failed.and_then(|failed| rows::concat([&left, &failed], AnswerFormat::Json))
@@ -133,9 +143,12 @@ pub fn has_removed_all(answer: &Answer, pruned: &Answer, read: &CachedRead) -> b
     all_critical == Some(true)
 }
 
+/// Only servers evaluate filters, and one that tests the status of checks may exclude failed instances.
 fn lists_failed_instances(lookup: &CatalogLookup) -> bool {
+    let filter = &*lookup.selection.filter;
     matches!(lookup.subject, LookupSubject::Health { passing: false, .. })
         && lookup.format == AnswerFormat::Json
+        && without_check_status(filter) == filter
 }
 
 fn has_check(row: &Value, field: &str, value: &str) -> bool {

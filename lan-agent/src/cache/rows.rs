@@ -11,21 +11,29 @@ use api::{
 use bytes::Bytes;
 use primitives::msgpack;
 use serde_json::{Value, value::RawValue};
+use topology::Datacenter;
 
-/// JSON pointers to the node name and the service ID in an instance with its checks.
-const HEALTH_LOCATION: [&str; 2] = ["/Node/Node", "/Service/ID"];
+/// JSON pointers to the datacenter, the node name and the service ID in an instance with its checks.
+const HEALTH_LOCATION: [&str; 3] = ["/Node/Datacenter", "/Node/Node", "/Service/ID"];
 
 /// The same in an instance without its checks.
-const SERVICE_LOCATION: [&str; 2] = ["/Node", "/ServiceID"];
+const SERVICE_LOCATION: [&str; 3] = ["/Datacenter", "/Node", "/ServiceID"];
 
-/// Gets the name of a node and the ID of a service.
-type RowFilter<'a> = &'a mut dyn FnMut(&str, &str) -> bool;
+/// Identifies an instance in an answer.
+pub(crate) struct RowKey<'a> {
+    /// `None` if the answer does not name it, because it is the one that was asked.
+    pub(crate) dc: Option<&'a str>,
+    pub(crate) node: &'a str,
+    pub(crate) service_id: &'a str,
+}
+
+type RowFilter<'a> = &'a mut dyn FnMut(RowKey<'_>) -> bool;
 
 /// Returns the node name and the service ID of each instance.
 pub fn instances(answer: &Answer, lookup: &CatalogLookup) -> Vec<(Text, Text)> {
     let mut found = Vec::new();
-    retain(&answer.body, lookup, &mut |node, id| {
-        found.push((node.into(), id.into()));
+    retain(&answer.body, lookup, &mut |row| {
+        found.push((row.node.into(), row.service_id.into()));
         true
     });
     found
@@ -74,14 +82,14 @@ pub(crate) fn concat(bodies: [&[u8]; 2], format: AnswerFormat) -> Option<Bytes> 
     }
 }
 
-/// Copies the remaining rows unchanged. `location` has the JSON pointers to the node name and the service ID in a row.
-fn retain_json(body: &[u8], location: [&str; 2], keep: RowFilter<'_>) -> Option<Bytes> {
+/// Copies the remaining rows unchanged. `location` has the JSON pointers to the parts of a [`RowKey`].
+fn retain_json(body: &[u8], location: [&str; 3], keep: RowFilter<'_>) -> Option<Bytes> {
     let mut rows: Vec<&RawValue> = serde_json::from_slice(body).ok()?;
     let count = rows.len();
     rows.retain(|row| {
         let row: Value = serde_json::from_str(row.get()).unwrap_or_default();
         match location.map(|pointer| row.pointer(pointer).and_then(Value::as_str)) {
-            [Some(node), Some(service)] => keep(node, service),
+            [dc, Some(node), Some(service_id)] => keep(RowKey { dc, node, service_id }),
             _ => true,
         }
     });
@@ -96,6 +104,12 @@ fn retain_records(
     keep: RowFilter<'_>,
 ) -> Option<Vec<InstanceWithChecks>> {
     let count = rows.len();
-    rows.retain(|row| keep(&row.node.name, &row.service.id));
+    rows.retain(|row| {
+        keep(RowKey {
+            dc: row.dc.as_ref().map(Datacenter::as_str),
+            node: &row.node.name,
+            service_id: &row.service.id,
+        })
+    });
     (rows.len() < count).then_some(rows)
 }

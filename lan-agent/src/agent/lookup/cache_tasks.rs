@@ -203,7 +203,8 @@ impl Agent {
     /// Updates the known failures from the LAN pool and the local checks.
     fn update_known_failures(&self) {
         let members = self.pool.members();
-        let known_failures = self.local.read(|local| KnownFailures::collect(&members, local));
+        let known_failures =
+            self.local.read(|local| KnownFailures::collect(&self.config.me.dc, &members, local));
         self.cache.set_known_failures(known_failures);
     }
 }

@@ -26,18 +26,18 @@ pub(super) enum PrunedAnswer {
     AllFailed(LookupAnswer),
 }
 
-/// Removes the failed instances from an unconfirmed answer about the local datacenter. The agent knows
+/// Removes the failed instances of the local datacenter from an unconfirmed answer. The agent knows
 /// nothing about the instances of other datacenters.
 pub(super) fn remove(agent: &Agent, key: &CacheKey, read: SourceAnswer) -> PrunedAnswer {
     let (answer, is_confirmed) = match &read {
         SourceAnswer::Servers(answer) => (answer, has_leader(answer)),
         SourceAnswer::Cache(_, cached) => (&*cached.answer, cached.is_confirmed()),
     };
-    let is_local =
-        key.dc.is_none() && !answer.meta.is_served_by_other_datacenter(&agent.config.me.dc);
+    let served = &answer.meta.served;
+    let has_local = key.dc.is_none() && (served.is_empty() || served.contains(&agent.config.me.dc));
 
     // `None` if the answer is used as it is.
-    let pruned = (is_local && !is_confirmed).then(|| {
+    let pruned = (has_local && !is_confirmed).then(|| {
         let failures = agent.cache.known_failures();
         match &read {
             SourceAnswer::Servers(answer) => prune::prune_answer(answer, &key.lookup, &failures),

@@ -164,7 +164,7 @@ async fn fill_gaps(
 
 /// Returns an answer with the instances that `keep` accepts.
 fn select(answer: &Answer, lookup: &CatalogLookup, keep: impl Fn(&(Text, Text)) -> bool) -> Answer {
-    let keep = &mut |node: &str, id: &str| keep(&(node.into(), id.into()));
+    let keep = &mut |row: rows::RowKey<'_>| keep(&(row.node.into(), row.service_id.into()));
     let body = rows::retain(&answer.body, lookup, keep).unwrap_or_else(|| answer.body.clone());
     Answer { body, ..answer.clone() }
 }

@@ -176,6 +176,23 @@ async fn monitoring_gets_known_failures_as_critical_instances_after_the_others()
     assert_eq!(states(&["n2", "n3"]).await, "far null, n2 critical, n3 critical");
 }
 
+#[tokio::test(start_paused = true)]
+async fn known_failures_are_pruned_from_the_local_share_of_an_answer() {
+    let body = |all: &[&str]| {
+        let row = |dc| serde_json::json!({ "Node": { "Node": "n2", "Datacenter": dc }, "Service": { "ID": "web" } });
+        serde_json::Value::from_iter(all.iter().map(row)).to_string()
+    };
+    let rig = LookupFixture::start();
+    let mut answer = Answer::plain(body(&["dc1", "dc2"]));
+    answer.meta.served = ["dc1", "dc2"].iter().map(|dc| dc.parse().unwrap()).collect();
+    let cache = &rig.fixture.agent.cache;
+    cache.update(&cache.get_or_insert(&stale("web").key, 0), &answer, rig.fixture.agent.now_ms());
+    rig.servers.disconnect();
+    rig.members(&[("n2", MemberStatus::Failed)]);
+    sleep(SECOND).await;
+    assert_eq!(rig.get(stale("web")).await.0, body(&["dc2"]));
+}
+
 #[test]
 fn records_are_pruned_like_json() {
     let node = |name: &str| CatalogNode { name: name.into(), ..CatalogNode::default() };
@@ -193,7 +210,7 @@ fn records_are_pruned_like_json() {
         profile: fixture::profile("n3", NodeRole::Client),
         status: MemberStatus::Failed,
     };
-    let known_failures = KnownFailures::collect(&[failed], &own);
+    let known_failures = KnownFailures::collect(&"dc1".parse().unwrap(), &[failed], &own);
     let left = prune::prune_answer(&Answer::plain(all.clone()), &lookup, &known_failures);
     assert_eq!(left.body, msgpack::encode(&[instance("n2")]).unwrap());
     assert_eq!(

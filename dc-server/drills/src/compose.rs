@@ -140,7 +140,12 @@ pub fn render(settings: &RenderSettings) -> Result<RenderedPlan, RenderError> {
     let gossip_key = new_gossip_key();
     for node in &layout.nodes {
         issuer.issue(node)?;
-        write_config(&node.dir, &configuration(node, &layout, &gossip_key))?;
+        let mut config = configuration(node, &layout, &gossip_key);
+        // The clients of a drill call the instances from the host, which has the paths that the containers lack.
+        if *audience == Audience::Drill {
+            config["path_checks"] = json!({ "enabled": false });
+        }
+        write_config(&node.dir, &config)?;
     }
     for gateway in &layout.gateways {
         let mut config = config::render_gateway(gateway, &layout);

@@ -42,6 +42,9 @@ pub struct DrillReport {
     pub began: String,
     /// Version of the causeway binary.
     pub version: String,
+    /// The commit of its sources; empty if unknown.
+    #[serde(default)]
+    pub revision: String,
     /// Who ran the drill, and on which machine, such as `ann@bastion`.
     #[serde(default)]
     pub operator: String,
@@ -116,6 +119,7 @@ impl DrillReport {
             ("Plan", &self.plan),
             ("Seed", &self.seed.to_string()),
             ("Causeway", &self.version),
+            ("Revision", &self.revision),
             ("Started", &self.began),
             ("Run by", &self.operator),
         ];

@@ -47,7 +47,7 @@ use topology::{Datacenter, plan::TopologyPlan};
 
 use self::{
     output::ReportFormat,
-    series::{RunEnd, run_drills},
+    series::{DrillPlan, RunEnd, run_drills},
 };
 use crate::commands::{plan_runner, progress::StderrProgress};
 
@@ -154,7 +154,9 @@ pub(super) const COMMAND: CliCommand = CliCommand::long_running(
     "drill",
     "Inject faults into a test federation and check the recovery",
     help,
-    |args, start| Box::pin(async move { run(&args, start.executable).await }),
+    |args, start| {
+        Box::pin(async move { run(&args, start.executable, start.revision.commit).await })
+    },
 );
 
 fn help(_args: &[String]) -> String {
@@ -171,10 +173,13 @@ struct DrillTask {
     source: DrillSource,
 }
 
+impl DrillPlan for &DrillTask {}
+
 /// Settings that apply to all drills of a command.
 struct DrillContext<'a> {
     args: &'a ParsedArgs,
     executable: PathBuf,
+    revision: &'static str,
     seed: u64,
     report_dir: PathBuf,
     format: ReportFormat,
@@ -197,13 +202,18 @@ impl DrillContext<'_> {
                 .format(&Rfc3339)
                 .expect("the present time has a format"),
             operator: format!("{user}@{}", machine.trim()),
+            revision: self.revision.to_owned(),
             seed: self.seed,
             ..RunMetadata::default()
         }
     }
 }
 
-pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(
+    args: &[String],
+    executable: PathBuf,
+    revision: &'static str,
+) -> anyhow::Result<ExitCode> {
     if let [first, rest @ ..] = args
         && first == "compare"
     {
@@ -225,6 +235,7 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
     let context = DrillContext {
         args: &args,
         executable,
+        revision,
         seed,
         report_dir: PathBuf::from(args.value("report").unwrap_or(DEFAULT_REPORT_DIR)),
         format: ReportFormat::select(&args, output::stdout_terminal())?,

@@ -257,12 +257,16 @@ impl ProbeCheck {
             }
             ProbeAction::Command(words) => {
                 let script = words.strip_prefix(&["sh", "-c"].map(String::from)).unwrap_or(words);
-                // Assignments may come before the program.
-                let script = secrets::hide(script.first().map_or("", String::as_str));
-                format!(
-                    "the command {}",
-                    script.split_whitespace().find(|word| !word.contains('=')).unwrap_or("sh")
-                )
+                let first = script
+                    .first()
+                    .and_then(|script| script.split_whitespace().next())
+                    .unwrap_or_default();
+                // A script may begin with the assignment of a password.
+                if first.contains('=') {
+                    "a shell command".to_owned()
+                } else {
+                    format!("the command {first}")
+                }
             }
         }
     }

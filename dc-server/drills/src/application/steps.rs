@@ -250,6 +250,11 @@ impl ApplicationDrill {
         }
     }
 
+    /// Says what each probe does, without its secrets.
+    pub fn describe_probes(&self) -> Vec<String> {
+        self.probes.iter().map(|placed| placed.probe.describe()).collect()
+    }
+
     pub fn probe_names(&self) -> Vec<&str> {
         self.probes.iter().map(|placed| placed.probe.name.as_str()).collect()
     }

@@ -44,7 +44,7 @@ pub(crate) struct ResourceUse {
 impl MachineLoad {
     /// Returns the cause if other work explains why something took `excess` too long, or failed, in this period. The stalls
     /// must last half as long as the excess.
-    pub fn explain(&self, period: Range<Duration>, excess: Duration) -> Option<String> {
+    pub(crate) fn explain(&self, period: Range<Duration>, excess: Duration) -> Option<String> {
         let period = period.start.saturating_sub(AFTERMATH)..period.end;
         let stalls = Vec::from_iter(
             self.during(period).filter_map(|sample| Some((sample.length(), sample.stall()?))),
@@ -59,6 +59,14 @@ impl MachineLoad {
                 stalled.as_secs_f64()
             )
         })
+    }
+
+    /// Returns the cause if other work has stalled half of all measured time.
+    pub fn explain_all(&self) -> Option<String> {
+        self.explain(
+            Duration::ZERO..Duration::MAX,
+            self.samples.iter().map(LoadSample::length).sum(),
+        )
     }
 
     /// Returns how long other work has stalled the drill.

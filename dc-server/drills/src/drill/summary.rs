@@ -40,6 +40,7 @@ pub struct RunMetadata {
     /// RFC 3339.
     pub began: String,
     pub operator: String,
+    pub revision: String,
     pub seed: u64,
 }
 
@@ -89,7 +90,7 @@ pub(crate) fn outline(metadata: RunMetadata, history: &DrillHistory) -> DrillRep
         what: fault.what.clone(),
         ..FaultSpan::default()
     });
-    let RunMetadata { drill, about, plan, environment, began, operator, seed } = metadata;
+    let RunMetadata { drill, about, plan, environment, began, operator, revision, seed } = metadata;
     DrillReport {
         drill,
         about,
@@ -98,6 +99,7 @@ pub(crate) fn outline(metadata: RunMetadata, history: &DrillHistory) -> DrillRep
         began,
         version: VERSION.to_owned(),
         operator,
+        revision,
         seed,
         figures: common_figures(history),
         timeline: timeline(history),

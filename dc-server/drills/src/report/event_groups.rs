@@ -48,6 +48,7 @@ pub(super) fn group(timeline: &[DrillEvent]) -> Vec<EventGroup<'_>> {
         let recent = groups.iter_mut().rev().find(|group| {
             group.kind == event.kind
                 && group.what == event.what
+                && !group.who.contains(&event.who.as_str())
                 && event.at_seconds - group.to_seconds <= GROUP_GAP_SECONDS
         });
         if let Some(group) = recent {

@@ -94,7 +94,24 @@ pub fn archive(dir: &Path) -> Result<bool, FilesError> {
     let mut files = [JSON, PAGE, DATACENTERS].into_iter().filter(|name| dir.join(name).exists());
     let moved = fs::create_dir_all(&earlier)
         .and_then(|()| files.try_for_each(|name| fs::rename(dir.join(name), earlier.join(name))));
+    let junit = dir.join(JUNIT);
+    let moved = moved.and_then(|()| if junit.exists() { fs::remove_file(junit) } else { Ok(()) });
     moved.map(|()| true).map_err(|source| FilesError::Write { path: earlier, source })
+}
+
+/// Returns the names of the subdirectories in which runs of a drill have left reports: `NAME`, and `NAME-1` and so on of `-repeat`.
+pub fn runs_of(set: &Path, drill: &str) -> Vec<String> {
+    let names = set
+        .read_dir()
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let is_repetition = |name: &str| {
+        name.rsplit_once('-')
+            .is_some_and(|(start, number)| start == drill && number.parse::<usize>().is_ok())
+            && read_one(&set.join(name).join(JSON)).is_ok_and(|report| report.drill == drill)
+    };
+    names.filter(|name| name == drill || is_repetition(name)).collect()
 }
 
 /// Returns the path of a datacenter's page, relative to the directory of the report.
@@ -161,7 +178,7 @@ fn find(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<(), FilesE
         }
         // Symbolic links may lead back up.
         let is_dir = path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
-        if is_dir && depth > 0 && !(path.ends_with(EARLIER) && dir.join(JSON).exists()) {
+        if is_dir && depth > 0 && !(path.ends_with(EARLIER) && !path.join(JSON).exists()) {
             find(&path, depth - 1, found)?;
         } else if !is_dir && path.file_name().is_some_and(|name| name == JSON) {
             found.push(path);

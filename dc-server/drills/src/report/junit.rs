@@ -7,7 +7,7 @@ use std::fmt::Write;
 
 use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
 
-use crate::report::{DrillReport, LimitResult, Verdict};
+use crate::report::{DrillReport, FaultSpan, LimitResult, Verdict};
 
 pub fn write(report: &DrillReport) -> String {
     let tests = report.limits.len();
@@ -46,8 +46,14 @@ fn properties(out: &mut String, report: &DrillReport) {
     ];
     let metadata = metadata.into_iter().map(|(name, value)| (name.to_owned(), value));
     let figures = report.figures.iter().map(|(name, value)| (name.clone(), value.to_string()));
+    let probes = report.probes.iter().map(|probe| ("probe".to_owned(), probe.clone()));
+    let faults = report
+        .faults
+        .iter()
+        .flat_map(FaultSpan::details)
+        .map(|(name, value)| (name.to_owned(), value));
     out.push_str("    <properties>\n");
-    for (name, value) in metadata.chain(figures) {
+    for (name, value) in metadata.chain(probes).chain(faults).chain(figures) {
         let name = escaped(&name);
         let value = escaped(&value);
         let _ = writeln!(out, "      <property name=\"{name}\" value=\"{value}\"/>");

@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+const NOT_TESTED: &str = "not tested: ";
+
 /// From best to worst.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "VerdictFields", into = "VerdictFields")]
@@ -79,7 +81,7 @@ impl LimitResult {
         let (verdict, measured) = match found {
             Measurement::Within(value) => (Verdict::Met, value),
             Measurement::Beyond(value) => (Verdict::Exceeded, value),
-            Measurement::Missing(reason) => (Verdict::NotTested, format!("not tested: {reason}")),
+            Measurement::Missing(reason) => (Verdict::NotTested, format!("{NOT_TESTED}{reason}")),
         };
         Self { what: what.into(), limit: limit.into(), measured, verdict, ..Self::default() }
     }
@@ -107,7 +109,7 @@ impl LimitResult {
         let Some(cause) = cause.filter(|_| !self.is_met()) else { return self };
         Self {
             verdict: Verdict::Inconclusive,
-            measured: format!("{}; {cause}", self.measured),
+            measured: format!("{}; {cause}", self.measured.trim_start_matches(NOT_TESTED)),
             ..self
         }
     }

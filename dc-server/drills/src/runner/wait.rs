@@ -176,8 +176,9 @@ impl<T: FaultTarget, C: DrillClients> Runner<'_, T, C> {
 
     fn describe(&self, condition: Condition<'_>) -> StateDescription {
         let subject = if C::IS_APPLICATION { "the application" } else { "the federation" };
+        let is_first = self.history.faults.iter().all(|fault| fault.recovered_at.is_none());
         let after = match self.history.faults.len() {
-            _ if !C::IS_APPLICATION => String::new(),
+            _ if !C::IS_APPLICATION && is_first => String::new(),
             1 => " after the fault".to_owned(),
             number => format!(" after fault {number}"),
         };

@@ -18,6 +18,7 @@ use topology::Datacenter;
 use super::{
     companion::connection::CompanionConnection,
     request::{NetworkRequest, Reply, quote, timed_out},
+    secrets,
 };
 use crate::processes::containers::ENGINE;
 
@@ -129,7 +130,7 @@ pub(crate) async fn run(command: &mut Command, within: Duration) -> Result<Strin
     if output.status.success() {
         return Ok(out.into_owned());
     }
-    let message = quote(if err.trim().is_empty() { &out } else { &err });
+    let message = quote(&secrets::hide(if err.trim().is_empty() { &out } else { &err }));
     Err(if message.is_empty() {
         output.status.to_string()
     } else {

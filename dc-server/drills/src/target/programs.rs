@@ -162,7 +162,10 @@ impl FaultTarget for FaultPrograms {
         let done = output.lines().find(|line| line.starts_with(DONE_PREFIX));
         self.active.insert(
             number,
-            (fault.clone(), done.map(|line| format!("-inject printed \"{}\"", quote(line)))),
+            (
+                fault.clone(),
+                done.map(|line| format!("-inject printed \"{}\"", quote(&secrets::hide(line)))),
+            ),
         );
         Ok(BTreeSet::new())
     }

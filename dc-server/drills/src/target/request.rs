@@ -130,7 +130,7 @@ impl HttpRequest {
             None => (None, authority.as_str()),
         };
         if host != authority.host() && authority.port().is_none() {
-            return Err(format!("{host} has no valid port"));
+            return Err("the URL has no valid port. In a password, write characters such as # and / as %23 and %2F".to_owned());
         }
         let path = uri.query().map_or(uri.path().to_owned(), |it| format!("{}?{it}", uri.path()));
         let mut builder = Request::builder().method(&*self.method).uri(path).header(HOST, host);

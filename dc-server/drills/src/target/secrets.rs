@@ -10,10 +10,12 @@ const VALUE: &str = r#"(?:"[^"$][^"]*"|'[^']*'|[^\s'"&;$]+)"#;
 
 /// Replaces the user and the password of URLs, and the values of names that suggest a secret.
 pub(crate) fn hide(text: &str) -> String {
-    let assignment = format!(r"{SECRET_NAME}(?:=|: +(?:bearer +|basic +)?)");
-    let flag = format!(r"\s(?:--?[\w-]*?{SECRET_NAME}|-u|--user) +");
+    let assignment = format!(r#"{SECRET_NAME}(?:=|"?: *(?:bearer +|basic +)?)"#);
+    let flag = format!(r"\s(?:--?[\w-]*?{SECRET_NAME}|--user) +");
+    // These flags take the passwords of redis-cli, mysql, sshpass, ipmitool and curl. Elsewhere they are harmless.
+    let short_flag = r"\s-[apPu] +|\s-p";
     let rules = [
-        (format!("(?i)({assignment}|{flag}){VALUE}"), "${1}***"),
+        (format!("((?i:{assignment}|{flag})|{short_flag}){VALUE}"), "${1}***"),
         (r"://[^/?\s]*@".to_owned(), "://"),
     ];
     rules.iter().fold(text.to_owned(), |text, (pattern, replacement)| {
@@ -37,6 +39,11 @@ mod tests {
             ),
             ("stop --api-token abc dc2; echo done", "stop --api-token *** dc2; echo done"),
             ("./lose-keydb.sh -token=\"$TOKEN\" dc2", "./lose-keydb.sh -token=\"$TOKEN\" dc2"),
+            (
+                "ipmitool -U admin -P pw off; mysql -ppw",
+                "ipmitool -U admin -P *** off; mysql -p***",
+            ),
+            (r#"curl -d '{"password":"pw"}' x"#, r#"curl -d '{"password":***}' x"#),
         ] {
             assert_eq!(hide(text), shown);
         }

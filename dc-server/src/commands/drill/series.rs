@@ -1,6 +1,6 @@
 //! Runs drills one after the other, and prints and saves their reports.
 
-use std::{process::ExitCode, time::Duration};
+use std::{collections::BTreeSet, process::ExitCode, time::Duration};
 
 use cli::interrupt::Interrupt;
 use drills::{
@@ -32,8 +32,18 @@ impl From<Option<DrillReport>> for RunEnd {
     }
 }
 
+/// What a drill is going to do.
+pub(super) trait DrillPlan {
+    /// Adds the faults and the probes of an application to the report of a run that has no result. A fault may still be in place.
+    fn describe(&self, report: DrillReport) -> DrillReport {
+        report
+    }
+}
+
+impl DrillPlan for () {}
+
 /// Runs each of the named drills the given number of times. `run_one` gets the name of the run.
-pub(super) async fn run_drills<T>(
+pub(super) async fn run_drills<T: DrillPlan>(
     context: &DrillContext<'_>,
     tasks: &[(&str, T)],
     times: usize,
@@ -49,12 +59,14 @@ pub(super) async fn run_drills<T>(
         })
     });
     let runs = Vec::from_iter(runs);
-    replace_earlier_reports(context, runs.iter().map(|(drill, _, name)| (*drill, name.as_str())))?;
+    replace_earlier_reports(context, &runs)?;
 
     for (run, (drill, task, name)) in runs.into_iter().enumerate() {
         if count > 1 {
             context.progress.step(&format!("\n{drill} ({} of {count})", run + 1));
         }
+        let began = context.metadata(drill, "").began;
+        let unfinished = |report| task.describe(DrillReport { began: began.clone(), ..report });
         match run_one(task, &name, &mut interrupt).await {
             Ok(RunEnd::Completed(report)) => {
                 show(context, &report, &name)?;
@@ -67,7 +79,7 @@ pub(super) async fn run_drills<T>(
             }
             Ok(RunEnd::Interrupted) => {
                 context.progress.step(&format!("interrupted: no result for {name}"));
-                let report = no_result(context, drill, "it was interrupted");
+                let report = unfinished(no_result(context, drill, "it was interrupted"));
                 if context.report_dir.join(&name).exists() || !reports.is_empty() {
                     files::write(&context.report_dir.join(&name), &report)?;
                     reports.push((name, report));
@@ -75,7 +87,7 @@ pub(super) async fn run_drills<T>(
                 break;
             }
             Err(error) => {
-                let report = after_error(context, drill, &error);
+                let report = unfinished(after_error(context, drill, &error));
                 if report.verdict == Verdict::Inconclusive {
                     show(context, &report, &name)?;
                     reports.push((name, report));
@@ -111,22 +123,31 @@ pub(super) async fn run_drills<T>(
     })
 }
 
-/// Moves aside the reports that an earlier command has left for these runs, each a drill and its directory. If this command is
-/// killed, CI would otherwise read that they have passed.
-fn replace_earlier_reports<'a>(
+/// Moves aside the reports that an earlier command has left of these drills. If this command is killed, CI would otherwise read that
+/// they have passed. Each run is a drill, its plan and its directory.
+fn replace_earlier_reports(
     context: &DrillContext<'_>,
-    runs: impl Iterator<Item = (&'a str, &'a str)>,
+    runs: &[(&str, &impl DrillPlan, String)],
 ) -> anyhow::Result<()> {
-    let mut replaced = Vec::new();
-    for (drill, name) in runs {
-        let dir = context.report_dir.join(name);
-        if files::archive(&dir)? {
-            let report = no_result(context, drill, "it is still running, or was stopped");
-            files::write(&dir, &report)?;
-            replaced.push((name.to_owned(), report));
+    let mut archived = BTreeSet::new();
+    for drill in BTreeSet::from_iter(runs.iter().map(|(drill, ..)| *drill)) {
+        for name in files::runs_of(&context.report_dir, drill) {
+            if files::archive(&context.report_dir.join(&name))? {
+                archived.insert(name);
+            }
         }
     }
-    if replaced.len() > 1 {
+
+    let mut replaced = Vec::new();
+    for (drill, plan, name) in runs {
+        let report =
+            plan.describe(no_result(context, drill, "it is still running, or was stopped"));
+        if archived.contains(name) || !report.findings.is_empty() {
+            files::write(&context.report_dir.join(name), &report)?;
+            replaced.push((name.clone(), report));
+        }
+    }
+    if archived.len() > 1 {
         files::write_index(&context.report_dir, &replaced)?;
     }
     Ok(())
@@ -144,8 +165,7 @@ pub(super) fn after_error(
 ) -> DrillReport {
     let may_be_timeout = error.downcast_ref().is_some_and(DrillError::may_be_timeout);
     let load = context.load.since(Instant::now() - TIMEOUT_PERIOD);
-    let cause =
-        load.explain(Duration::ZERO..TIMEOUT_PERIOD, Duration::ZERO).filter(|_| may_be_timeout);
+    let cause = load.explain_all().filter(|_| may_be_timeout);
     summary::without_result(context.metadata(drill, "No result"), format!("{error:#}"), cause)
 }
 

@@ -21,7 +21,7 @@ use topology::Datacenter;
 use super::{
     DrillContext,
     application_run::{plan_name, run_drill},
-    series::{RunEnd, after_error, no_result},
+    series::{DrillPlan, RunEnd, after_error, no_result},
 };
 
 /// A drill, adapted to each of its targets.
@@ -146,6 +146,14 @@ impl Turns {
             print!("{}", datacenters::write(&report, &self.left_out, format));
         }
         Ok(if is_aborted { RunEnd::Aborted(report) } else { RunEnd::Completed(report) })
+    }
+}
+
+impl DrillPlan for Turns {
+    fn describe(&self, report: DrillReport) -> DrillReport {
+        let actions = self.drills.iter().flat_map(|drill| &drill.actions);
+        let findings = actions.map(|action| format!("Planned: {action}")).collect();
+        DrillReport { findings, probes: self.drills[0].describe_probes(), ..report }
     }
 }
 

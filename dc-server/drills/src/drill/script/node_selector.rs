@@ -184,7 +184,7 @@ impl NodeSelector {
                 members.clients.iter().chain(programs).cloned().collect()
             }
             NodeSelection::Leader => leader_first(1),
-            NodeSelection::Follower => leader_first(2).split_off(1.min(servers.saturating_sub(1))),
+            NodeSelection::Follower => leader_first(2).into_iter().skip(1).collect(),
             NodeSelection::LockHolder => {
                 let known = members.lock_holder.iter();
                 known.chain(&members.clients).chain(&members.servers).take(1).cloned().collect()
@@ -284,13 +284,13 @@ mod tests {
     }
 
     #[test]
-    fn single_server_matches_every_role_except_minority() {
+    fn a_single_server_is_a_quorum_but_no_follower_and_no_minority() {
         let alone = DatacenterInventory {
             servers: vec!["server-1".to_owned()],
             ..DatacenterInventory::default()
         };
         assert_eq!(selected(NodeSelection::Quorum, &alone), "server-1.a");
-        assert_eq!(selected(NodeSelection::Follower, &alone), "server-1.a");
+        assert_eq!(selected(NodeSelection::Follower, &alone), "");
         assert_eq!(selected(NodeSelection::Minority, &alone), "");
     }
 }

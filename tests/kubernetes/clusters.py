@@ -84,9 +84,10 @@ class Cluster:
     def accept_size(self) -> None:
         """Makes the present pods the normal size, and resets the hold-down time that repeated failures have doubled.
 
-        In the first ten minutes of a service, the extra pod of a rolling update raises its size.
+        In the first ten minutes of a service, the extra pod of a rolling update raises its size. dc3 has its own record.
         """
-        self.causeway("/v1/federation/failover/return", True)
+        for datacenter in self.name, "dc3":
+            self.causeway(f"/v1/federation/failover/return?dc={datacenter}", True)
 
     def pods(self) -> dict[str, bool]:
         """Returns whether each pod of the application is ready."""

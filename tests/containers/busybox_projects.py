@@ -82,7 +82,8 @@ def read_report(directory: Path, code: int, output: str) -> Report:
     verdicts = [it["verdict"] for it in fields["bounds"]]
     assert all(it["kept"] == (it["verdict"] == "met") for it in [fields, *fields["bounds"]]), output
     assert fields["kept"] == (set(verdicts) == {"met"}), output
-    assert code == (0 if fields["kept"] else 1), f"the exit code {code} contradicts the report\n{output}"
+    expected = {"met": 0, "inconclusive": 3}.get(fields["verdict"], 1)
+    assert code == expected, f"the exit code {code} contradicts the report\n{output}"
     junit = ElementTree.parse(directory / "junit.xml")
     assert len(junit.findall(".//failure")) == verdicts.count("exceeded"), output
     assert len(junit.findall(".//error[@type='not-tested']")) == verdicts.count("not-tested"), output

@@ -178,7 +178,8 @@ fn find(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> Result<(), FilesE
         }
         // Symbolic links may lead back up.
         let is_dir = path.symlink_metadata().is_ok_and(|metadata| metadata.is_dir());
-        if is_dir && depth > 0 && !(path.ends_with(EARLIER) && !path.join(JSON).exists()) {
+        let has_earlier_runs = path.ends_with(EARLIER) && !path.join(JSON).exists();
+        if is_dir && depth > 0 && !has_earlier_runs {
             find(&path, depth - 1, found)?;
         } else if !is_dir && path.file_name().is_some_and(|name| name == JSON) {
             found.push(path);

@@ -84,7 +84,7 @@ class Cluster:
     def accept_size(self) -> None:
         """Makes the present pods the normal size, and resets the hold-down time that repeated failures have doubled.
 
-        In the first ten minutes of a service, the extra pod of a rolling update raises its size. dc3 has its own record.
+        In the first ten minutes of a service, the extra pod of a rolling update raises its size, also in dc3.
         """
         for datacenter in self.name, "dc3":
             self.causeway(f"/v1/federation/failover/return?dc={datacenter}", True)

@@ -158,7 +158,8 @@ impl Counters {
     }
 
     fn since(&self, before: &Self, start: Instant) -> LoadSample {
-        let (mut own_ticks, mut own_bytes) = (0, 0);
+        let mut own_ticks = 0;
+        let mut own_bytes = 0;
         for (pid, (ticks, bytes)) in &self.processes {
             let (ticks_before, bytes_before) =
                 before.processes.get(pid).copied().unwrap_or_default();

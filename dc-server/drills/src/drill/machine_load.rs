@@ -42,8 +42,8 @@ pub(crate) struct ResourceUse {
 }
 
 impl MachineLoad {
-    /// Returns the cause if other work explains why something took `excess` too long, or failed, in this period. The stalls
-    /// must last half as long as the excess.
+    /// Returns the cause if other work explains why something took `excess` too long, or failed, in this period. The waits
+    /// in the stalls must add up to the excess.
     pub(crate) fn explain(&self, period: Range<Duration>, excess: Duration) -> Option<String> {
         let period = period.start.saturating_sub(AFTERMATH)..period.end;
         let stalls = Vec::from_iter(
@@ -52,7 +52,7 @@ impl MachineLoad {
         let stalled: Duration = stalls.iter().map(|(length, _)| *length).sum();
         let (_, (_, resource)) = stalls.iter().max_by_key(|(_, (wait, _))| *wait)?;
         let waited: Duration = stalls.iter().map(|(_, (wait, _))| *wait).sum();
-        (stalled >= excess / 2).then(|| {
+        (waited >= excess).then(|| {
             format!(
                 "other work on this machine made the processes of the drill wait for {resource} for {:.1} s within {:.0} s",
                 waited.as_secs_f64(),
@@ -61,12 +61,10 @@ impl MachineLoad {
         })
     }
 
-    /// Returns the cause if other work has stalled half of all measured time.
+    /// Returns the cause if other work has taken half of all measured time.
     pub fn explain_all(&self) -> Option<String> {
-        self.explain(
-            Duration::ZERO..Duration::MAX,
-            self.samples.iter().map(LoadSample::length).sum(),
-        )
+        let measured: Duration = self.samples.iter().map(LoadSample::length).sum();
+        self.explain(Duration::ZERO..Duration::MAX, measured / 2)
     }
 
     /// Returns how long other work has stalled the drill.
@@ -76,7 +74,8 @@ impl MachineLoad {
 
     /// Returns the part of a period in which a process waited, whatever the cause. 0 without measurements.
     pub(crate) fn waiting_part(&self, period: Range<Duration>) -> f64 {
-        let (mut waited, mut length) = (Duration::ZERO, Duration::from_nanos(1));
+        let mut waited = Duration::ZERO;
+        let mut length = Duration::from_nanos(1);
         for sample in self.during(period) {
             waited += sample.processor.longest_wait.max(sample.disk.longest_wait);
             length += sample.length();
@@ -148,8 +147,8 @@ pub(crate) mod tests {
         let explains = |seconds, excess| {
             load(20..22, 90).explain(period(seconds), Duration::from_secs(excess)).is_some()
         };
-        assert!(explains(25..30, 4));
-        assert!(!explains(25..30, 5) && !explains(10..15, 0) && !explains(35..40, 0));
+        assert!(explains(25..30, 1));
+        assert!(!explains(25..30, 2) && !explains(10..15, 0) && !explains(35..40, 0));
     }
 
     #[test]

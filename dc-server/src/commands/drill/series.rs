@@ -108,9 +108,18 @@ pub(super) async fn run_drills<T: DrillPlan>(
         }
     }
 
+    conclude(context, &reports, count)
+}
+
+/// Writes the overview of several runs, and returns the exit code. `count` is the number of runs that were planned.
+fn conclude(
+    context: &DrillContext<'_>,
+    reports: &[(String, DrillReport)],
+    count: usize,
+) -> anyhow::Result<ExitCode> {
     let passed = reports.iter().filter(|(_, report)| report.has_passed()).count();
     if count > 1 && !reports.is_empty() {
-        let index = files::write_index(&context.report_dir, &reports)?;
+        let index = files::write_index(&context.report_dir, reports)?;
         let message = format!("{passed} of {count} drills met all limits: {}", index.display());
         context.progress.step(&message);
     }

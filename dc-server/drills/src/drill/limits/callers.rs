@@ -29,7 +29,7 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
                 history.seconds_since_fault(*from)
             );
             let excuse = |limit: LimitResult| {
-                limit.excused_by(history.load.explain(time.clone(), limits.time))
+                limit.excused_by(history.load.explain(time.clone(), limits.time / 2))
             };
             results.extend(limits.errors_max.map(|max| excuse(errors(&whose, &requests, max))));
             if limits.share != (0..=100) {

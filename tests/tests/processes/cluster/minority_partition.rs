@@ -14,11 +14,15 @@ use tests::{
 
 use crate::{
     agent::disconnected::{
-        CACHED, DNS, STALE, WEB, check_rejected, register, wait_for_dns_count, wait_for_nodes,
+        DNS, WEB, check_rejected, register, wait_for_dns_count, wait_for_nodes,
         wait_for_server_status,
     },
     dc1,
 };
+
+/// Without `?passing`, an agent would list the instances that it knows to have failed as critical.
+const STALE: &str = "/v1/health/service/web?stale&passing";
+const CACHED: &str = "/v1/health/service/web?cached&passing";
 
 /// The agents on the smaller side of the partition.
 const MINORITY: [usize; 4] = [0, 1, MINORITY_CLIENT, KILLED_CLIENT];

@@ -50,7 +50,7 @@ pub struct RunContext<'a> {
     pub load: &'a LoadMonitor,
 }
 
-/// The requests by which a drill judges: those of the built-in clients, or the user's probes.
+/// Sends the requests that decide the verdict of a drill: the built-in clients, or the user's probes.
 pub(crate) trait DrillClients: Sized {
     /// Whether the clients use the user's application, and not only Causeway.
     const IS_APPLICATION: bool;

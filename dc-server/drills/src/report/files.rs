@@ -79,7 +79,7 @@ pub fn write(dir: &Path, report: &DrillReport) -> Result<PathBuf, FilesError> {
     Ok(path)
 }
 
-/// Moves the report in a directory to those of the earlier runs. Returns whether there was one. Its JUnit file is not kept,
+/// Moves the report in a directory to the subdirectory `earlier`. Returns whether there was one. Its JUnit file is not kept,
 /// because CI systems read all such files that they find.
 pub fn archive(dir: &Path) -> Result<bool, FilesError> {
     let Ok(written) = fs::metadata(dir.join(JSON)).and_then(|metadata| metadata.modified()) else {

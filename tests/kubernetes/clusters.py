@@ -81,14 +81,6 @@ class Cluster:
             "the old pods", lambda: all("deletionTimestamp" not in pod["metadata"] for pod in self.api(path)["items"])
         )
 
-    def accept_size(self) -> None:
-        """Makes the present pods the normal size, and resets the hold-down time that repeated failures have doubled.
-
-        In the first ten minutes of a service, the extra pod of a rolling update raises its size, also in dc3.
-        """
-        for datacenter in self.name, "dc3":
-            self.causeway(f"/v1/federation/failover/return?dc={datacenter}", True)
-
     def pods(self) -> dict[str, bool]:
         """Returns whether each pod of the application is ready."""
         pods = self.api("/api/v1/namespaces/default/pods?labelSelector=app=web")["items"]
@@ -153,7 +145,8 @@ def settle() -> None:
     wait_for("ready pods", lambda: all([*DC1.pods().values(), *DC2.pods().values()]))
     wait_for("the leases", lambda: DC1.metric("confirmed") and DC2.metric("confirmed"))
     for cluster in DC1, DC2:
-        cluster.accept_size()
+        # Accepts the present size, and resets the hold-down time that repeated failures have doubled.
+        cluster.causeway("/v1/federation/failover/return", True)
     wait_for("the return", lambda: not DC1.imported() and not DC2.imported())
     wait_for("local answers", lambda: all(fetch(it.url()) == it.name for it in [DC1, DC2] * 5))
 

@@ -114,7 +114,7 @@ def stalled_watches() -> str:
     with drained(DC1), Comparison() as comparison, faults.watches(DC2):
         DC2.replace_pods()
         outage = comparison.wait_for_recovery()
-        assert fetch(DC1.url()) in ("dc2", "dc3")
+        assert fetch(DC1.url()) == "dc2"
     return f"requests failed for {outage:.0f} s"
 
 

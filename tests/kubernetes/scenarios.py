@@ -194,12 +194,6 @@ def failover() -> str:
     return result
 
 
-def are_sizes_normal() -> bool:
-    for cluster in DC1, DC2:
-        cluster.accept_size()
-    return all(fetch(DC2.url()) == "dc1" for _ in range(50))
-
-
 def drain() -> str:
     wait_until_drainable()
     urls = DC2.url(), DC2.url("shop"), DC2.url("shop", 90)
@@ -212,15 +206,12 @@ def drain() -> str:
                 cluster.kubectl("apply -f web.yaml")
                 cluster.kubectl("apply --server-side -f web.yaml")
                 cluster.wait_for_pods()
-            # Each cluster has its own record of both sizes, and may not have seen the last old pod go yet.
-            wait_for("the normal sizes", are_sizes_normal, interval=2)
             drained.wait_until_only("dc1")
         assert shell("causeway federation drain -wait dc2").count("callers unknown") <= 1
         follow("Move the traffic back")
         traffic.wait_until_only("dc2")
         settle()
-    # While the size is too large, dc1 passes some requests on to dc3.
-    assert "dc2" not in drained.answers(), drained.answers()
+    assert set(drained.answers()) == {"dc1"}, drained.answers()
     return f"drain, upgrade of the application in both clusters, and return: {traffic.expect_no_failure()}"
 
 

@@ -21,6 +21,9 @@ use state::sizes::TargetSize;
 /// Longer than the overlap of most deployments.
 const GROWTH_TIME: Duration = Duration::from_secs(10 * 60);
 
+/// A new target has started when no instance has been added for this long. Later instances may be the surge of a rolling update.
+const START_GAP: Duration = Duration::from_secs(60);
+
 /// A size as sums of the present weights of the instances.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct WeightedSize {
@@ -122,7 +125,7 @@ fn resized(size: TargetSize, instances: u64, count: InstanceCount) -> TargetSize
 impl SizeTimers {
     /// Begins the time in which the size of a new target rises at once: its first instances rarely start together.
     pub(crate) fn begin_new_target(&mut self, now: Duration) {
-        self.new_until = Some(now + GROWTH_TIME);
+        self.new_until = Some(now + START_GAP);
     }
 
     /// Returns the size at `now`. `size` is the [`present`] one. `scale_in_delay` is `None` while the target gets no lookups, and
@@ -137,6 +140,9 @@ impl SizeTimers {
         let healthy = count.healthy as u64;
         let mut instances = size.instances.max(self.lasting_level(healthy, now));
         self.levels.retain(|(level, _)| *level > instances);
+        if self.new_until.is_some() && instances > size.instances {
+            self.begin_new_target(now);
+        }
 
         let counted = healthy + failed(size, count);
         let delay = scale_in_delay.filter(|_| counted < instances);

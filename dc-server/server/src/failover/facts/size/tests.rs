@@ -60,11 +60,22 @@ fn the_size_rises_to_a_number_that_has_lasted_ten_minutes() {
 }
 
 #[test]
-fn the_size_of_a_new_target_rises_at_once() {
+fn the_size_of_a_new_target_rises_at_once_while_its_instances_start() {
     let mut target = Target::with_size(1);
     target.timers.begin_new_target(Duration::ZERO);
-    assert_eq!(target.after(10, [30, 0, 0]).0, 30);
-    assert_eq!(target.after(1, [60, 0, 0]).0, 30);
+    for healthy in 2..30 {
+        target.now += MINUTE / 2;
+        assert_eq!(target.after(0, [healthy, 0, 0]).0, healthy as u64);
+    }
+}
+
+#[test]
+fn a_rolling_update_soon_after_the_start_does_not_raise_the_size() {
+    let mut target = Target::with_size(1);
+    target.timers.begin_new_target(Duration::ZERO);
+    target.after(1, [2, 0, 0]);
+    target.after(1, [3, 0, 0]);
+    assert_eq!(target.after(0, [2, 0, 0]), (2, 2));
 }
 
 #[test]
@@ -132,6 +143,16 @@ fn deregistered_instances_count_by_the_weights_that_they_had() {
     let size = TargetSize { instances: 3, weight: 12, ..TargetSize::default() };
     let small = count(2, 0, 0);
     assert_eq!(weighted(present(size, small), small), WeightedSize { normal: 12, counted: 2 });
+}
+
+#[test]
+fn new_weights_count_once_the_size_is_complete_again() {
+    let mut target = Target::with_size(4);
+    target.size.weight = 400;
+    target.after(1, [3, 0, 0]);
+    assert_eq!(target.size.weight, 400);
+    target.after(0, [4, 0, 0]);
+    assert_eq!(target.size.weight, 4);
 }
 
 #[test]

@@ -171,7 +171,7 @@ for drill in "run $work/outages.toml" slow-wan; do
 import json, sys
 limits = json.load(open(sys.argv[1]))["bounds"]
 failed = [limit for limit in limits if not limit["kept"]]
-sys.exit(any(limit["limit"] == "0" or limit["measured"].startswith("not in time") for limit in failed))' "$reports/$name/report.json"
+sys.exit(any(limit["limit"] == "0" or limit["measured"].startswith("gave up") for limit in failed))' "$reports/$name/report.json"
 done
 
 "$here/gateway_example.py" "$binary"

@@ -88,7 +88,7 @@ pub(super) fn expectation(history: &DrillHistory, expectation: &ExpectationResul
     let time = met_at.map_or(*limit * OBSERVATION_FACTOR, |met| met.saturating_sub(*since));
     let found = match met_at {
         Some(_) => Measurement::of(time <= *limit, format!("after {}", format_seconds(time))),
-        None => Measurement::Beyond(format!("not in time: {missing}")),
+        None => Measurement::Beyond(format!("gave up after {}: {missing}", format_seconds(time))),
     };
     let cause = history.load.explain(*since..*since + time, time.saturating_sub(*limit));
     let result = LimitResult::new(what, format!("within {}", format_seconds(*limit)), found);

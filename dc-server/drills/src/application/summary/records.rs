@@ -118,7 +118,9 @@ fn describe_records(history: &ProbeHistory, audit: &RecordAudit, faults: &DrillH
 fn list_records(records: &[u32], attempts: &[Attempt], history: &DrillHistory) -> String {
     let time = |record: Option<&u32>| {
         let attempt = attempts.iter().find(|attempt| attempt.record.as_ref() == record);
-        attempt.map_or(0.0, |attempt| history.seconds_since_fault(attempt.start))
+        let seconds = attempt.map_or(0.0, |attempt| history.seconds_since_fault(attempt.start));
+        // Avoids "-0.0".
+        if seconds.abs() < 0.05 { 0.0 } else { seconds }
     };
     let first = time(records.first());
     let last = time(records.last());

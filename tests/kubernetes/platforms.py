@@ -66,8 +66,12 @@ def constraints() -> str:
     wait_until_drainable()
     create("networking.k8s.io/v1", "NetworkPolicy", "deny", {"podSelector": {}, "policyTypes": ["Egress"]})
     wait_for_refusal("dc2/default")
-    shell("causeway federation accept -finding=egress:dc2/default -reason=tested dc2")
+    wait_for("the finding", lambda: "dc2/default@" in shell("causeway federation ready dc2 || true"))
+    name = shell("causeway federation ready dc2 | grep -o 'dc2/default@[0-9a-f]*' || true").strip()
+    shell(f"causeway federation accept -finding=egress:{name} -reason=tested dc2")
     wait_until_drainable()
+    DC2.kubectl("""patch networkpolicy deny --type=merge -p '{"spec": {"egress": [{"ports": [{"port": 53}]}]}}'""")
+    wait_for_refusal("dc2/default")
     DC2.kubectl("delete networkpolicy deny")
 
     # The test stands in for the controller of AWS, which is installed after Causeway here.

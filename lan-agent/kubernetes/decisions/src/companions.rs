@@ -5,7 +5,7 @@
 //! that share lookups would pass connections back and forth.
 
 use crate::{
-    names::{self, COMPANION_LABEL, DETACHED_LABEL, ObjectKey},
+    names::{self, COMPANION_LABEL, DETACHED_LABEL, ObjectKey, SOURCE_RANGES_ANNOTATION},
     objects::{Service, ServiceKind, ServicePort, ServiceSpec},
     settings::Settings,
 };
@@ -47,8 +47,11 @@ pub fn wan(service: &Service, settings: &Settings) -> Option<Service> {
     let mut wan = companion(service, settings, wan_name(&service.metadata.key()));
     wan.spec.kind = settings.wan?;
     if wan.spec.kind == ServiceKind::LoadBalancer {
-        settings.wan_annotations.as_ref()?;
-        wan.spec.load_balancer_source_ranges.clone_from(&service.spec.load_balancer_source_ranges);
+        if !settings.wan_annotations.as_ref()?.contains_key(SOURCE_RANGES_ANNOTATION) {
+            wan.spec.load_balancer_source_ranges = source_ranges(service);
+        }
+        wan.spec.load_balancer_class.clone_from(&service.spec.load_balancer_class);
+        wan.spec.allocate_load_balancer_node_ports = service.spec.allocate_load_balancer_node_ports;
     }
 
     wan.metadata.annotations = settings.wan_annotations.clone().unwrap_or_default();
@@ -57,11 +60,34 @@ pub fn wan(service: &Service, settings: &Settings) -> Option<Service> {
     Some(wan)
 }
 
+fn source_ranges(Service { metadata, spec, .. }: &Service) -> Vec<String> {
+    let annotation = metadata.annotations.get(SOURCE_RANGES_ANNOTATION);
+    match annotation.filter(|_| spec.load_balancer_source_ranges.is_empty()) {
+        Some(list) => list
+            .split(',')
+            .map(str::trim)
+            .filter(|range| !range.is_empty())
+            .map(str::to_owned)
+            .collect(),
+        None => spec.load_balancer_source_ranges.clone(),
+    }
+}
+
+/// Kubernetes does not change the class of a load balancer. If none is wanted, a cloud may have filled in its own.
+pub fn needs_replacement(existing: &Service, wanted: &Service) -> bool {
+    existing.spec.kind == ServiceKind::LoadBalancer
+        && wanted.spec.load_balancer_class.is_some()
+        && existing.spec.load_balancer_class != wanted.spec.load_balancer_class
+}
+
 /// Compares two companions without the fields that Kubernetes fills in.
 pub fn is_current(existing: &Service, wanted: &Service) -> bool {
     let is_equal =
         |name| existing.metadata.annotations.get(name) == wanted.metadata.annotations.get(name);
+    let has_node_ports =
+        |service: &Service| service.spec.allocate_load_balancer_node_ports.unwrap_or(true);
     existing.spec.kind == wanted.spec.kind
+        && has_node_ports(existing) == has_node_ports(wanted)
         && existing.spec.selector == wanted.spec.selector
         && existing.spec.publish_not_ready_addresses == wanted.spec.publish_not_ready_addresses
         && existing.spec.load_balancer_source_ranges == wanted.spec.load_balancer_source_ranges

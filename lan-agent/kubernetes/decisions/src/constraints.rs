@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::{
     names::{self, ObjectKey},
@@ -23,8 +24,11 @@ pub const RESOURCES: [[&str; 4]; 4] = [
     ["eks.amazonaws.com", "v1", "TargetGroupBinding", "targetgroupbindings"],
 ];
 
-/// So many names fit into the 512 bytes of a metadata value.
-const LISTED_NAMESPACES_MAX: usize = 8;
+/// The limit of the catalog for a metadata value.
+const LIST_LEN_MAX: usize = 512;
+
+/// The digits of a fingerprint that an operator has to copy.
+const FINGERPRINT_LEN: usize = 6;
 
 /// An object of one of the [`RESOURCES`].
 #[derive(Debug, Default, Deserialize)]
@@ -40,6 +44,8 @@ pub struct Constraint {
 struct Spec {
     template: Option<PodTemplate>,
     policy_types: Vec<String>,
+    pod_selector: Value,
+    egress: Value,
     service_ref: Option<ServiceReference>,
     target_type: String,
 }
@@ -117,17 +123,23 @@ impl Constraints {
             || self.in_namespace(&metadata.namespace).any(|(_, spec)| is_bound(spec))
     }
 
-    /// Lists the namespaces with egress policies, separated by commas. An operator accepts each name once.
+    /// Lists the namespaces with egress policies, separated by commas. Each name ends with a fingerprint of its policies,
+    /// so that an operator's acceptance ends when they change.
     pub(crate) fn egress_namespaces(&self) -> String {
-        let restricting =
-            self.0.values().flatten().filter(|(_, spec)| {
-                spec.policy_types.iter().any(|direction| direction == "Egress")
-            });
-        let namespaces = BTreeSet::from_iter(restricting.map(|(key, _)| key.namespace.as_str()));
-        if namespaces.len() > LISTED_NAMESPACES_MAX {
-            return "many-namespaces".into();
+        let mut rules: BTreeMap<&str, String> = BTreeMap::new();
+        for (key, spec) in self.0.values().flatten() {
+            if spec.policy_types.iter().any(|direction| direction == "Egress") {
+                *rules.entry(&key.namespace).or_default() +=
+                    &format!("{}{}", spec.pod_selector, spec.egress);
+            }
         }
-        Vec::from_iter(namespaces).join(",")
+
+        let named = |name: &str, content: &str| {
+            format!("{name}@{}", &names::fingerprint(content)[..FINGERPRINT_LEN])
+        };
+        let list = Vec::from_iter(rules.iter().map(|(namespace, rules)| named(namespace, rules)))
+            .join(",");
+        if list.len() <= LIST_LEN_MAX { list } else { named("many-namespaces", &list) }
     }
 
     fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = (&ObjectKey, &Spec)> {

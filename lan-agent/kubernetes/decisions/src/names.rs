@@ -47,10 +47,15 @@ impl fmt::Display for ObjectKey {
     }
 }
 
+/// Takes the place of `loadBalancerSourceRanges` in a Service without that field.
+pub(crate) const SOURCE_RANGES_ANNOTATION: &str =
+    "service.beta.kubernetes.io/load-balancer-source-ranges";
+
 /// Tells whether an annotation of a Service shows a load balancer of GKE or AWS whose targets are pods.
 pub(crate) fn asks_for_pod_targets(annotation: &str, value: &str) -> bool {
     annotation == "cloud.google.com/neg-status"
         || (annotation.ends_with("target-type") && value == "ip")
+        || (annotation.ends_with("aws-load-balancer-type") && value == "nlb-ip")
 }
 
 /// Returns the node in the catalog that has all instances of a cluster.

@@ -70,6 +70,10 @@ pub struct ServiceSpec {
     pub publish_not_ready_addresses: bool,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub load_balancer_source_ranges: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub load_balancer_class: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub allocate_load_balancer_node_ports: Option<bool>,
     #[serde(skip_serializing)]
     pub internal_traffic_policy: String,
     #[serde(skip_serializing)]
@@ -273,6 +277,7 @@ fn used_annotations<'de, D: Deserializer<'de>>(input: D) -> Result<Labels, D::Er
     annotations.retain(|name, value| {
         name.starts_with(names::ANNOTATION_PREFIX)
             || name == names::SHARES_ANNOTATION
+            || name == names::SOURCE_RANGES_ANNOTATION
             || names::asks_for_pod_targets(name, value)
     });
     Ok(annotations)

@@ -99,6 +99,11 @@ fn companion_writes(view: &ServiceView) -> Vec<Write> {
     let local = view.active().and_then(|(service, settings)| companions::local(service, settings));
     let wan = view.active().and_then(|(service, settings)| companions::wan(service, settings));
     let writes = [(&view.local, local), (&view.wan, wan)].map(|pair| match pair {
+        (Some(existing), Some(wanted))
+            if view.owns(existing) && companions::needs_replacement(existing, &wanted) =>
+        {
+            Some(Write::DeleteCompanion(existing.metadata.name.clone()))
+        }
         (Some(existing), Some(wanted)) if companions::is_current(existing, &wanted) => None,
         (_, Some(wanted)) => Some(Write::ApplyCompanion(Box::new(wanted))),
         (Some(existing), None) if view.owns(existing) => {

@@ -377,6 +377,28 @@ fn a_load_balancer_needs_stated_annotations_and_inherits_the_source_ranges() {
 }
 
 #[test]
+fn a_load_balancer_inherits_the_other_restrictions() {
+    let mut fixture = Fixture::new();
+    fixture.annotate("wan", "LoadBalancer");
+    fixture.annotate("wan-annotations", "{}");
+    fixture.step(&[]);
+
+    let ranges = json!({"annotations": {crate::names::SOURCE_RANGES_ANNOTATION: "10.1.0.0/16, 10.2.0.0/16"}});
+    let cached: crate::objects::Metadata = serde_json::from_value(ranges).unwrap();
+    fixture.service.metadata.annotations.extend(cached.annotations);
+    fixture.service.spec.load_balancer_class = Some("internal".into());
+    fixture.service.spec.allocate_load_balancer_node_ports = Some(false);
+    fixture.step(&[]);
+    assert_eq!(fixture.view().wan, None, "the class cannot be changed");
+
+    fixture.step(&[]);
+    let spec = json!(fixture.view().wan.unwrap().spec);
+    assert_eq!(spec["loadBalancerSourceRanges"], json!(["10.1.0.0/16", "10.2.0.0/16"]));
+    assert_eq!(spec["loadBalancerClass"], "internal");
+    assert_eq!(spec["allocateLoadBalancerNodePorts"], false);
+}
+
+#[test]
 fn a_local_traffic_policy_keeps_the_pods_attached() {
     let mut fixture = Fixture::new();
     fixture.service.spec.external_traffic_policy = "Local".into();

@@ -103,7 +103,7 @@ impl DrainRequests {
             let finding = finding.to_lowercase();
             let checked = match CallerPattern::parse(&finding) {
                 Some(pattern) => pattern.check(&view),
-                None => check_subject(&finding, &view.service_names()),
+                None => check_subject(&finding, &view),
             };
             checked.map_err(RpcError::Bad)?;
         }

@@ -51,7 +51,7 @@ use super::forecast::AvailableWeights;
 use crate::{
     context::stretched::StretchedDatacenter,
     failover::{
-        facts::subject::is_internal_service,
+        facts::{subject::is_internal_service, view::FederationView},
         usage::{RemoteUse, UsageReport, UseKind, requests::UsageByDatacenter},
     },
     mesh::traffic::ServiceTraffic,
@@ -257,9 +257,9 @@ pub fn names_finding(name: &str, rule: ReadinessRule, subject: &str) -> bool {
     parts.is_some_and(|(of, about)| of == rule.as_str() && is_same_name(about, subject))
 }
 
-/// Fails if a name of the form `RULE:SUBJECT` has an unknown rule, service or kind of dependency. Such a name
+/// Fails if a name of the form `RULE:SUBJECT` has an unknown rule, service, namespace or kind of dependency. Such a name
 /// is probably misspelled, and would never match a finding.
-pub fn check_subject(name: &str, services: &BTreeSet<Text>) -> Result<(), String> {
+pub fn check_subject(name: &str, view: &FederationView) -> Result<(), String> {
     let (rule, Some(subject)) = parse_finding(name)? else { return Ok(()) };
     let kinds = DEPENDENCIES.map(|(_, _, subject, _)| subject);
     let is_named = |name: &str| is_same_name(name, subject);
@@ -267,7 +267,10 @@ pub fn check_subject(name: &str, services: &BTreeSet<Text>) -> Result<(), String
         ReadinessRule::Dependency if !kinds.into_iter().any(is_named) => {
             Err(format!("there is no dependency {subject:?}; available: {}", kinds.join(", ")))
         }
-        _ if rule.is_about_service() && !services.iter().any(|service| is_named(service)) => {
+        ReadinessRule::Egress => egress::check_subject(subject, &egress::policies(view)),
+        _ if rule.is_about_service()
+            && !view.service_names().iter().any(|service| is_named(service)) =>
+        {
             Err(format!("there is no service {subject:?}"))
         }
         _ => Ok(()),

@@ -75,7 +75,17 @@ fn the_namespaces_with_egress_policies_fit_into_a_metadata_value() {
     add(&mut fixture, "default", json!({"policyTypes": ["Ingress"]}));
     add(&mut fixture, "shop", egress.clone());
     add(&mut fixture, "jobs", egress.clone());
-    assert_eq!(fixture.cluster.egress_namespaces(), "jobs,shop");
+    let before = fixture.cluster.egress_namespaces();
+    let (jobs, shop) = before.split_once(',').unwrap();
+    assert!(jobs.starts_with("jobs@") && shop.starts_with("shop@"), "{before}");
+
+    add(
+        &mut fixture,
+        "shop",
+        json!({"policyTypes": ["Egress"], "egress": [{"ports": [{"port": 53}]}]}),
+    );
+    let after = fixture.cluster.egress_namespaces();
+    assert!(after.contains(jobs) && !after.contains(shop), "{before}, then {after}");
 
     fixture.cluster.update_constraints("group", Change::Listed(Vec::new()));
     for number in 0..20 {

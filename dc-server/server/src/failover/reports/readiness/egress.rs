@@ -30,6 +30,21 @@ pub(super) fn policies(view: &FederationView) -> EgressPolicies {
     policies
 }
 
+/// Fails unless a finding can have this subject.
+pub(super) fn check_subject(subject: &str, policies: &EgressPolicies) -> Result<(), String> {
+    let is_listed = |(dc, namespace): (&str, &str)| {
+        policies
+            .iter()
+            .any(|(known, namespaces)| known.as_str() == dc && namespaces.contains(namespace))
+    };
+    if subject.split_once('/').is_some_and(is_listed) {
+        return Ok(());
+    }
+    Err(format!(
+        "no egress policies are listed as {subject:?}: copy the name from `causeway federation ready`"
+    ))
+}
+
 pub(super) fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (callers, namespaces) in facts.egress_policies {
@@ -40,7 +55,7 @@ pub(super) fn findings(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
         }
 
         let text = "network policies may keep these pods from reaching the instances that would take over: \
-                    test a connection from one of the pods, then accept this finding";
+                    test a connection from one of the pods (`kubectl get networkpolicies -A` lists their namespaces), then accept this finding";
         findings.extend(namespaces.iter().map(|namespace| {
             let subject = format!("{callers}/{namespace}");
             Finding::new(Readiness::Unknown, ReadinessRule::Egress, &subject, text)

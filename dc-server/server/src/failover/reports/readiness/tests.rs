@@ -320,6 +320,10 @@ fn egress_policies_permit_no_yes_and_no_drain_until_they_are_accepted() {
     assert_eq!(federation.objections(), [ReadinessRule::Egress]);
     assert_eq!(federation.evaluate(|facts| objections(facts, &["web".into()]).len()), 1);
 
+    let policies = [("dc2".parse().unwrap(), ["shop".to_owned()].into())].into();
+    let is_known = |subject| egress::check_subject(subject, &policies).is_ok();
+    assert_eq!(["dc2/shop", "dc2/shpo", "shop"].map(is_known), [true, false, false]);
+
     let finding = "egress:dc2/shop".into();
     federation.accepted.push(AcceptedFinding { finding, reason: "tested".into() });
     assert_eq!((federation.readiness().0, federation.objections()), (Readiness::Yes, vec![]));

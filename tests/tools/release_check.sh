@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs all checks that CI leaves out, with the optimised binary, and ends with a table. A check that has passed is not
-# repeated until a file changes; remove target/release-check to start over.
+# repeated until the program or one of its own files changes; remove target/release-check to start over.
 #
 #   tests/tools/release_check.sh PROFILE BINARY       a cargo profile, and where `make release` puts its binary
 set -euo pipefail
@@ -20,12 +20,44 @@ tests/tools/install.sh nextest python clients compare migration alerts tunnel co
 [ -n "${CONSUL:-}" ] || tests/bench/get_peers.sh consul
 tests/tools/get_envoy.sh
 
-# Identifies the contents of all files, whether they are committed or not.
-sources=$(git ls-files --cached --others --exclude-standard -z | sort -zu | { xargs -0 sha256sum 2>/dev/null || true; } | sha256sum)
-dir=target/release-check/$profile-${sources:0:12}
+dir=target/release-check/$profile
 mkdir -p "$dir"
+
+digest() { # PATHSPEC...: identifies the contents of files, whether they are committed or not
+  git ls-files --cached --others --exclude-standard -z -- "$@" | sort -zu | { xargs -0 sha256sum 2>/dev/null || true; } | sha256sum
+}
+
+# The binary itself contains the revision, so it changes with every commit.
+program=$(digest Cargo.* .cargo Makefile certs dc-server lan-agent topology wan-federation docs/examples ':!lan-agent/kubernetes')
+shared="tests/harness tests/harness.sh tests/tools"
+rust_tests="tests/Cargo.toml tests/src tests/tests tests/network tests/seeds"
+declare -A reads=(
+  [release]=Makefile
+  [dist]="tests/tools docs README.md CHANGELOG.md LICENSE"
+  [advisories]="tests/tools .deny.toml lan-agent/kubernetes"
+  [fuzz]="$rust_tests tests/corpus"
+  [compare]="$shared tests/compare docs/reference"
+  [kubernetes]="$shared tests/kubernetes lan-agent/kubernetes docs/reference docs/start"
+  [clients]="$shared tests/clients docs/failover docs/use"
+  [upgrade-test]="$shared $rust_tests tests/upgrade tests/data tests/interface docs/operate"
+  [guides]="$shared tests/guides docs README.md"
+  [aws-test]="$shared tests/aws"
+  [migration-test]="$shared tests/*.py docs/start"
+  [alerts]="$shared tests/alerts.*"
+  [dist-test]="$shared tests/packaging docs README.md CHANGELOG.md LICENSE"
+  [soak]="$rust_tests tests/tools"
+  [compose]="$shared tests/compose tests/guides docs/start README.md"
+  [containers]="$shared tests/containers docs/failover docs/start"
+)
+
 rm -f "$dir"/*.FAILED
 [ -x "$binary" ] || rm -f "$dir/release.passed"
+for check in "${!reads[@]}"; do
+  # shellcheck disable=SC2086 # The paths are separate words.
+  inputs="$program $(digest ${reads[$check]})"
+  [ "$inputs" = "$(cat "$dir/$check.inputs" 2>/dev/null)" ] || rm -f "$dir/$check.passed"
+  echo "$inputs" >"$dir/$check.inputs"
+done
 
 run() { # CHECK...: writes the seconds of each one to a file that is named after its result
   local check began result

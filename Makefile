@@ -231,7 +231,7 @@ migration-test: tested
 	tests/beside_consul.py $(TESTED)
 	tests/import_histories.py $(TESTED)
 
-# Upgrades from each release under load, and opens its data. Goes back to the latest release.
+# Upgrades from the previous release under load, and goes back to it. Opens the data of each release.
 upgrade-test: tested
 	@tests/tools/install.sh nextest
 	tests/upgrade/run.sh $(TESTED)

@@ -157,28 +157,9 @@ fn hide(text: String, words: &[String]) -> String {
     secrets.fold(text, |text, (_, secret)| text.replace(secret, "hidden"))
 }
 
-/// Splits at white space outside of quotes. Within double quotes, a backslash escapes the next character.
+/// Splits a text into words like a shell.
 fn split_words(text: &str) -> anyhow::Result<Vec<String>> {
-    let mut words = Vec::new();
-    let mut word: Option<String> = None;
-    let mut quote = None;
-    let mut characters = text.chars();
-    while let Some(character) = characters.next() {
-        if quote.is_none() && character.is_whitespace() {
-            words.extend(word.take());
-            continue;
-        }
-        let word = word.get_or_insert_default();
-        match (quote, character) {
-            (None, '"' | '\'') => quote = Some(character),
-            (Some(open), _) if open == character => quote = None,
-            (Some('"'), '\\') => word.extend(characters.next()),
-            _ => word.push(character),
-        }
-    }
-    ensure!(quote.is_none(), "a closing quote is missing");
-    words.extend(word);
-    Ok(words)
+    shlex::split(text).context("a closing quote is missing")
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! DATA-DIR/
 //!   lock       locked while an agent uses the directory
 //!   format     version of the format of all files, and the first program version that reads it
+//!   version    program version with which a server has passed its first start
 //!   node-id    node ID (UUID), created on first use
 //!   cluster-id ID of the cluster that the server belongs to
 //!   usage.json

@@ -31,6 +31,7 @@ mod lan_pool;
 mod leader_tasks;
 mod server;
 mod services;
+mod upgrade;
 mod wan;
 
 use std::{
@@ -69,7 +70,6 @@ use lan_agent::{
     watches::WatchRunner,
 };
 use primitives::duration;
-use state::command::support::CommandGroup;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use topology::{
@@ -85,6 +85,7 @@ use wan_federation::pool::gateway_directory;
 use self::{
     join::{JoinAddresses, PoolJoiner},
     reload::ReloadTargets,
+    upgrade::FirstStart,
 };
 use crate::{config, data_dir::DataDir};
 
@@ -139,7 +140,7 @@ pub struct LocalNode {
     http: BackgroundTask,
     http_addresses: Vec<BoundAddress>,
     /// Keeps the lock on the directory until everything has stopped.
-    _data_dir: Option<DataDir>,
+    data_dir: Option<DataDir>,
 }
 
 /// Builds a node and binds its addresses.
@@ -184,15 +185,18 @@ impl LocalNode {
     }
 
     /// Runs the node until its agent is told to stop. Returns an error if the agent stops because
-    /// it could not join a pool.
+    /// it could not join a pool, or has found members that are too old.
     pub async fn run(mut self) -> anyhow::Result<()> {
         let mut running = tokio::task::JoinSet::new();
         for task in self.tasks {
             running.spawn(task);
         }
+        let first_start =
+            self.server.as_ref().and_then(|server| FirstStart::of(server, self.data_dir.as_ref()));
         let outcome = tokio::select! {
             biased;
             () = &mut self.http => Ok(()),
+            Some(Err(error)) = OptionFuture::from(first_start.map(FirstStart::check)) => Err(error),
             error = self.joiner.run_until_failure() => Err(error),
         };
         if let Err(error) = &outcome {
@@ -259,7 +263,7 @@ fn profile(
         tags.insert("acls".to_owned(), "1".to_owned());
     }
     if config.is_server() {
-        tags.extend(CommandGroup::ALL.map(CommandGroup::announcement));
+        tags.extend(upgrade::command_tags());
     }
     if config.is_server() && config.read_replica {
         tags.insert(READ_REPLICA_TAG.to_owned(), "1".to_owned());
@@ -361,7 +365,7 @@ fn finish(
 ) -> anyhow::Result<LocalNode> {
     let identity = Identity::new(base.me.dc.clone(), base.me.role, Some(base.me.name.clone()));
     let (xds, grpc_acceptor) =
-        interface::bind_grpc(config, &identity, &environment.development_ca_dir);
+        interface::bind_grpc(config, &identity, &environment.development_ca_dir)?;
     let settings = agent_config(config, environment, &base, xds.ports());
     let NodeBase { me, keys, data_dir, .. } = base;
     let NodeCore { link, limiter, server, joiner, mut tasks } = core;
@@ -418,5 +422,5 @@ fn finish(
         watches,
     };
     let http = Box::pin(interface);
-    Ok(LocalNode { parts, link, server, joiner, tasks, http, http_addresses, _data_dir: data_dir })
+    Ok(LocalNode { parts, link, server, joiner, tasks, http, http_addresses, data_dir })
 }

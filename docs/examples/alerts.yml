@@ -1,7 +1,6 @@
 # Alerts for a federation. docs/reference/alerts.md explains each alert and what to do; `make alerts` tests them.
 #
 # The label `datacenter` is the datacenter that reports a metric, `dc` the datacenter that the metric describes.
-# `or` adds former names of metrics, for agents of earlier versions.
 
 groups:
   - name: causeway-federation
@@ -66,7 +65,7 @@ groups:
           summary: "The mirror of {{ $labels.dc }} in {{ $labels.datacenter }} is {{ $value | humanizeDuration }} old"
 
       - alert: CausewayServicesFailedOver
-        expr: max by (datacenter) (causeway_failover_services or causeway_failover_away) > 0
+        expr: max by (datacenter) (causeway_failover_services) > 0
         for: 15s
         labels: { severity: warning }
         annotations:
@@ -92,7 +91,7 @@ groups:
   - name: causeway-datacenter
     rules:
       - alert: CausewayNoLeader
-        expr: max by (datacenter) (causeway_raft_is_leader or causeway_raft_leads) == 0
+        expr: max by (datacenter) (causeway_raft_is_leader) == 0
         for: 15s
         labels: { severity: critical }
         annotations:
@@ -101,7 +100,7 @@ groups:
       - alert: CausewayQuorumAtRisk
         expr: >
           min by (datacenter) (
-            causeway_raft_voters - (causeway_raft_voters_unresponsive or causeway_raft_voters_silent) <= floor(causeway_raft_voters / 2) + 1
+            causeway_raft_voters - causeway_raft_voters_unresponsive <= floor(causeway_raft_voters / 2) + 1
             and causeway_raft_voters > 1
           )
         for: 30s
@@ -160,7 +159,7 @@ groups:
           summary: "{{ $labels.instance }} in {{ $labels.datacenter }}: connections rejected because of a certificate ({{ $labels.reason }})"
 
       - alert: CausewayRaftLogFailing
-        expr: (causeway_raft_log_failed or causeway_raft_broken) == 1
+        expr: causeway_raft_log_failed == 1
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} in {{ $labels.datacenter }} cannot write its Raft log and keeps retrying"

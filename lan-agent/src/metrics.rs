@@ -29,13 +29,13 @@ series! {
         /// DNS queries answered, also without records of the requested type.
         ok: Counter = "causeway.dns.ok",
         /// DNS queries for nonexistent names.
-        absent: Counter = "causeway.dns.nxdomain" formerly "causeway.dns.absent",
+        absent: Counter = "causeway.dns.nxdomain",
         /// DNS queries that failed because of a cluster error or overload.
         failed: Counter = "causeway.dns.failed",
         /// DNS queries refused by this agent.
         refused: Counter = "causeway.dns.refused",
         /// Malformed DNS messages.
-        malformed: Counter = "causeway.dns.malformed" formerly "causeway.dns.broken",
+        malformed: Counter = "causeway.dns.malformed",
         /// Time to answer a DNS query in seconds.
         seconds: Histogram = "causeway.dns.seconds",
         /// Open DNS connections.

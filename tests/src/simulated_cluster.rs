@@ -44,7 +44,7 @@ use raft::{
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use server::cluster::autopilot::EXPECT_TAG;
 use simulated_network::{Clock, Link, SimulatedNetwork};
-use state::{ReplicatedState, command::support::CommandGroup};
+use state::ReplicatedState;
 use tempfile::TempDir;
 use time::OffsetDateTime;
 use topology::{
@@ -474,11 +474,8 @@ fn empty_disk(seed: u64) -> MemoryDisk {
     MemoryDisk::new(Some(FlushLatency { min, max, seed }))
 }
 
-/// Announces that a server knows all commands, and its setting `bootstrap_expect`.
 fn server_tags(bootstrap_expect: usize) -> BTreeMap<String, String> {
-    let commands = CommandGroup::ALL.map(CommandGroup::announcement);
-    let expect = (EXPECT_TAG.to_owned(), bootstrap_expect.to_string());
-    commands.into_iter().chain([expect]).collect()
+    [(EXPECT_TAG.to_owned(), bootstrap_expect.to_string())].into()
 }
 
 impl SimulatedNode {

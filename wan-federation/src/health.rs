@@ -218,7 +218,7 @@ pub struct Observation {
     pub age: Duration,
     /// Why the server is down; empty if it is not.
     pub reason: String,
-    /// `None` while packets arrive as usual. Servers of version 0.3 and earlier report no silence.
+    /// `None` while packets arrive as usual.
     pub silence: Option<Silence>,
     /// Whether the server tries to connect: then it is alive, even if it can't be reached.
     pub inbound_attempt: bool,

@@ -9,11 +9,8 @@ use transport::ServiceRejection;
 use crate::{
     error::ForwardError,
     forward::{Forwarded, relay::RelayReply},
-    health::{DatacenterHealth, Degradation, REJECTING},
-    routing::{
-        ranking::ServerReachability,
-        table::{RemoteServer, RoutingTable},
-    },
+    health::{DatacenterHealth, REJECTING},
+    routing::table::RoutingTable,
 };
 
 /// The number of members by status.
@@ -53,17 +50,17 @@ series! {
         /// Requests from other datacenters that were rejected.
         answer_refused: Counter = "causeway.wan.answer_refused",
         /// Gossip packets dropped because the sender's certificate belongs to another member.
-        impostors: Counter = "causeway.wan.wrong_senders" formerly "causeway.wan.impostors",
+        impostors: Counter = "causeway.wan.wrong_senders",
         /// Messages dropped because this server was overloaded.
         overflow: Counter = "causeway.wan.overflow",
         /// Alive members of the WAN pool, including this server.
         members_alive: Gauge = "causeway.wan.members_alive",
         /// Failed members of the WAN pool.
         members_failed: Gauge = "causeway.wan.members_failed",
-        /// 1 for the current health of a datacenter, 0 for the others. A `slow` one with a server down is also `partial`.
+        /// 1 for the current health of a datacenter, 0 for the others.
         health: Gauge by dc, health = "causeway.wan.health",
         /// Requests in progress to a datacenter.
-        in_progress: Gauge by dc = "causeway.wan.in_progress" formerly "causeway.wan.under_way",
+        in_progress: Gauge by dc = "causeway.wan.in_progress",
         /// 1 while the circuit breaker of a datacenter rejects requests.
         breaker_open: Gauge by dc = "causeway.wan.breaker_open",
         /// Reads also sent to a second server because the first one was late.
@@ -110,7 +107,7 @@ impl FederationMetrics {
     /// keeps their last value.
     pub(crate) fn clear_removed(&self, before: &RoutingTable, now: &RoutingTable) {
         for dc in before.remotes.keys().filter(|dc| !now.remotes.contains_key(*dc)) {
-            self.set_health(dc, &[]);
+            self.set_health(dc, None);
             for health in health_labels() {
                 self.health.remove([dc.as_str(), health]);
             }
@@ -133,14 +130,9 @@ impl FederationMetrics {
         rejections: &BTreeMap<Datacenter, String>,
     ) {
         for (dc, remote) in &table.remotes {
-            let is_down = |server: &RemoteServer| server.reachability() == ServerReachability::Down;
-            let has_server_down = remote.servers.iter().any(is_down);
             let health = remote.verdict.health;
-            if health.accepts_requests() && rejections.contains_key(dc) {
-                self.set_health(dc, &[REJECTING]);
-            } else {
-                self.set_health(dc, &labels(health, has_server_down));
-            }
+            let is_rejecting = health.accepts_requests() && rejections.contains_key(dc);
+            self.set_health(dc, Some(if is_rejecting { REJECTING } else { health.as_str() }));
             let limiters = &remote.limiters;
             self.in_progress.with([dc.as_str()]).set(limiters.under_way() as f64);
             let is_open = f64::from(u8::from(limiters.direct.is_open()));
@@ -149,9 +141,9 @@ impl FederationMetrics {
         }
     }
 
-    fn set_health(&self, dc: &Datacenter, current: &[&str]) {
+    fn set_health(&self, dc: &Datacenter, current: Option<&str>) {
         for health in health_labels() {
-            let value = f64::from(u8::from(current.contains(&health)));
+            let value = f64::from(u8::from(current == Some(health)));
             self.health.with([dc.as_str(), health]).set(value);
         }
     }
@@ -160,27 +152,4 @@ impl FederationMetrics {
 /// Returns all values of the label `health`.
 fn health_labels() -> impl Iterator<Item = &'static str> {
     DatacenterHealth::ALL.map(DatacenterHealth::as_str).into_iter().chain([REJECTING])
-}
-
-/// Returns the values of the label `health` that are 1. Alert rules that were written for version 0.3 do not know `slow`,
-/// so it must not hide a failure that they report.
-fn labels(health: DatacenterHealth, has_server_down: bool) -> Vec<&'static str> {
-    let mut labels = vec![health.as_str()];
-    if health == DatacenterHealth::Degraded(Degradation::Slow) && has_server_down {
-        labels.push(DatacenterHealth::Degraded(Degradation::Partial).as_str());
-    }
-    labels
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_slow_line_does_not_hide_a_server_that_is_down() {
-        let slow = DatacenterHealth::Degraded(Degradation::Slow);
-        assert_eq!(labels(slow, false), ["slow"]);
-        assert_eq!(labels(slow, true), ["slow", "partial"]);
-        assert_eq!(labels(DatacenterHealth::Lost, true), ["lost"]);
-    }
 }

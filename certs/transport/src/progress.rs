@@ -7,8 +7,7 @@
 //!
 //! The deadline of a request limits the wait for its answer to begin. While a long request or reply arrives, the
 //! link records that in the [`Progress`] of the request, and [`timeout_at`] waits beyond the deadline. A node that
-//! answers for another one reports the progress to it, so that the rule holds on each hop. Versions before 0.4 end
-//! their hop at the deadline.
+//! answers for another one reports the progress to it, so that the rule holds on each hop.
 //!
 //! Like the span of a request, its progress belongs to the code that runs for it. A caller whose deadline is final uses
 //! tokio's timeout instead.

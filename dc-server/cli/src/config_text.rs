@@ -275,9 +275,7 @@ mod tests {
         for (name, bytes) in [
             ("a.json", format!("\u{feff}{json}").into_bytes()),
             ("a.json", utf16(&format!("\u{feff}{json}"))),
-            ("a.json", utf16(json)),
             ("a.hcl", utf16(&format!("\u{feff}{hcl}"))),
-            ("a.hcl", hcl.replace('\n', "").into_bytes()),
         ] {
             let path = dir.path().join(name);
             fs::write(&path, &bytes).unwrap();

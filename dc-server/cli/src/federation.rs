@@ -9,8 +9,7 @@ pub(super) mod timeline;
 use std::io::Write;
 
 use answers::promotion::LeftBehind;
-use anyhow::{Context, bail};
-use hyper::StatusCode;
+use anyhow::Context;
 use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
 
 use super::{
@@ -64,14 +63,7 @@ fn promote(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 /// Returns what does not move to a primary datacenter.
 fn left_behind(client: &mut ApiClient, dc: &str) -> anyhow::Result<Vec<LeftBehind>> {
     let failed = format!("Could not check what does not move to {dc}");
-    let response = client.get(&format!("/v1/federation/promote/{dc}"), &[]);
-    if response.as_ref().is_ok_and(|response| response.status == StatusCode::METHOD_NOT_ALLOWED) {
-        bail!(
-            "{failed}: the agent runs a version before 0.4.0. Servers of these versions issue global \
-             tokens for logins only in the primary datacenter"
-        );
-    }
-    response.read_json(failed)
+    client.get(&format!("/v1/federation/promote/{dc}"), &[]).read_json(failed)
 }
 
 /// Returns `None` if there are no findings.

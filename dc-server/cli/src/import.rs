@@ -79,7 +79,6 @@ pub(super) const COMMAND: CliCommand = CliCommand {
         "dry-run" => "Only list what would change.",
         "verify" => "Only compare both clusters: counts, checksums and differences.",
         "overwrite" => "Also replace records that were changed in Causeway. Those that exist only there stay. Also permits another Consul cluster as the source.",
-        "state=path" => "No effect: the servers remember what was imported.",
     },
     ..CliCommand::for_datacenter(run)
 };

@@ -1,12 +1,13 @@
 //! What a terminal adds to the output of a command: a width, colours, and a line of progress.
 //!
 //! All escape sequences of commands come from here, and the text between them is escaped. A pipe or a file has no
-//! [`Terminal`], and gets none of this. Widths count characters, so a line with wide characters can be too long.
+//! [`Terminal`], and gets none of this.
 
-use std::{env, io::IsTerminal, os::fd::AsFd, time::Duration};
+use std::{borrow::Cow, env, io::IsTerminal, os::fd::AsFd, time::Duration};
 
 use host::log::escape::escape;
 use primitives::duration;
+use textwrap::{Options, WordSplitter};
 
 /// Columns of a terminal that does not report its size.
 const DEFAULT_WIDTH: usize = 80;
@@ -90,19 +91,16 @@ pub fn time_left(left: Duration) -> String {
 /// Wraps text between words, and returns at least one line. A word that is too long gets a line of its own. A
 /// no-break space keeps words together.
 pub fn wrap(text: &str, width: usize) -> Vec<String> {
-    let mut lines = Vec::new();
-    let mut line = String::new();
-    for word in text.split_ascii_whitespace() {
-        if !line.is_empty() && line.chars().count() + 1 + word.chars().count() > width {
-            lines.push(std::mem::take(&mut line));
-        }
-        if !line.is_empty() {
-            line.push(' ');
-        }
-        line.push_str(word);
-    }
-    lines.push(line);
-    lines
+    let words = Vec::from_iter(text.split_ascii_whitespace()).join(" ");
+    textwrap::wrap(&words, wrap_options(width).break_words(false))
+        .into_iter()
+        .map(Cow::into_owned)
+        .collect()
+}
+
+/// Names with hyphens stay in one piece.
+pub(crate) fn wrap_options(width: usize) -> Options<'static> {
+    Options::new(width).word_splitter(WordSplitter::NoHyphenation)
 }
 
 #[cfg(test)]

@@ -142,7 +142,7 @@ impl HttpClient {
 
         // The connection's own timeouts are longer, so that this one tells a deadline from a lost connection.
         let exchange = async {
-            let opened = connection.ensure_open(2 * within).await;
+            let opened = connection.ensure_open().await;
             opened.map_err(|error| HttpError::Connect { to, reason: format!("{error:#}") })?;
             let response = connection.send_encoded(method, path, body, 2 * within).await;
             response.map_err(|error| HttpError::Lost { to, reason: format!("{error:#}") })

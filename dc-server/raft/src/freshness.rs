@@ -97,11 +97,6 @@ impl StateFreshness {
         sent_us: u64,
         received: Instant,
     ) -> Instant {
-        if sent_us == 0 {
-            // Leaders of older versions include no send time.
-            return received;
-        }
-
         let CommitReports { start, transit, .. } = &mut *self.0.lock();
         let known = transit.take().filter(|transit| transit.leader == leader);
         let new =
@@ -198,7 +193,6 @@ mod tests {
         assert_eq!(receive(1, 60_000, 90_000), at(60_005), "whatever the delay");
         assert_eq!(receive(2, 91_000, 91_005), start, "another leader has another clock");
         assert_eq!(receive(2, 92_000, 92_005), at(92_005));
-        assert_eq!(reports.estimate_sent((3, 1), 0, at(93_000)), at(93_000), "no send time");
     }
 
     proptest! {

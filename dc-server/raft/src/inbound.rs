@@ -73,13 +73,15 @@ fn encode_response<T: Serialize>(answer: &T) -> Result<Bytes, RaftMessageError> 
 }
 
 impl InboundMessages {
-    /// Decodes a message, and rejects it if the ID after it names another server. A message without an ID
-    /// is accepted, because older versions send none.
+    /// Decodes a message, and rejects it if the ID after it names another server.
     fn read<T: DeserializeOwned>(&self, kind: u16, body: &[u8]) -> Result<T, RaftMessageError> {
-        let (message, rest) = msgpack::decode_first(body)
-            .map_err(|error| RaftMessageError::Malformed { kind, why: error.to_string() })?;
-        match msgpack::decode::<u64>(rest) {
-            Ok(to) if to != self.id => Err(RaftMessageError::WrongServer { to, me: self.id }),
+        let malformed = |error: msgpack::DecodeError| RaftMessageError::Malformed {
+            kind,
+            why: error.to_string(),
+        };
+        let (message, rest) = msgpack::decode_first(body).map_err(malformed)?;
+        match msgpack::decode::<u64>(rest).map_err(malformed)? {
+            to if to != self.id => Err(RaftMessageError::WrongServer { to, me: self.id }),
             _ => Ok(message),
         }
     }

@@ -60,7 +60,7 @@ use parking_lot::Mutex;
 use primitives::backoff::{Backoff, RetryDelays};
 use state::{
     ApplyResult, LogCommand, ReplicatedState,
-    command::{COMMAND_LEN_MAX, support::CommandGroup},
+    command::{COMMAND_LEN_MAX, CommandGroup},
     view::StateView,
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -287,8 +287,7 @@ impl Raft {
 
     /// Stamps a command and writes it to the log. Returns its result when it is committed and applied
     /// here. Only the leader can write: other servers return [`RaftError::NotLeader`] and forward
-    /// nothing. A command is rejected if it is too large, if [`Raft::check_support`] fails for its group,
-    /// or if it concerns sessions or locks while [`Raft::has_unlogged_membership`] is true.
+    /// nothing. A command is rejected if it is too large, or if it concerns sessions or locks while [`Raft::has_unlogged_membership`] is true.
     ///
     /// There is no time limit. If the caller gives up, the outcome is unknown.
     pub async fn write(&self, command: LogCommand) -> Result<ApplyResult, RaftError> {
@@ -298,14 +297,11 @@ impl Raft {
                 "the write has {len} bytes, more than the maximum of {COMMAND_LEN_MAX}"
             )));
         }
-        if let Some(group) = command.group() {
-            self.check_support(group)?;
-            // After a recovery, a new lock could get the fencing number of a lock that only the
-            // lost servers knew. So these commands are refused until `WriteOp::FenceLocks` and then
-            // the membership are in the log.
-            if group == CommandGroup::Sessions && self.has_unlogged_membership() {
-                return Err(RaftError::NotLeader { leader: None });
-            }
+        // After a recovery, a new lock could get the fencing number of a lock that only the
+        // lost servers knew. So these commands are refused until `WriteOp::FenceLocks` and then
+        // the membership are in the log.
+        if command.group() == Some(CommandGroup::Sessions) && self.has_unlogged_membership() {
+            return Err(RaftError::NotLeader { leader: None });
         }
 
         let started = Instant::now();

@@ -19,7 +19,7 @@ use openraft::{
     errors::{ChangeMembershipError, ClientWriteError, RaftError as OpenRaftError},
 };
 use parking_lot::{Mutex, MutexGuard};
-use state::{LogCommand, WriteOp, command::support::CommandGroup};
+use state::{LogCommand, WriteOp};
 use tokio::time::{Instant, timeout};
 use tracing::info;
 
@@ -65,35 +65,6 @@ impl Raft {
             Some(_) => self.change(ChangeMembers::SetNodes([(id, peer)].into())).await,
             None => self.change(ChangeMembers::AddNodes([(id, peer)].into())).await,
         }
-    }
-
-    /// Fails if another server does not announce support for a group of commands, because an
-    /// earlier version stops at a command that it does not know. The error is `Refused` on the
-    /// leader, and `NotLeader` on other servers. Once the group is in use, the check always passes:
-    /// all servers knew it then, and a failed server must not block further commands.
-    pub fn check_support(&self, group: CommandGroup) -> Result<(), RaftError> {
-        if group.is_in_use(&self.view.load()) {
-            return Ok(());
-        }
-
-        let is_outdated = |server: &RaftServer| {
-            server.id != self.id && !self.transport.knows_commands(server.id, group)
-        };
-        let outdated = self.servers().into_iter().filter(is_outdated);
-        let names: Vec<String> = outdated.map(|server| server.name.to_string()).collect();
-        if names.is_empty() {
-            return Ok(());
-        }
-
-        if !self.is_leader() {
-            // Only the leader refuses: this server may not have heard from all others yet.
-            return Err(RaftError::NotLeader { leader: None });
-        }
-        Err(RaftError::Refused(format!(
-            "{}, because some servers do not support it: upgrade or remove {}",
-            group.limitation(),
-            names.join(", ")
-        )))
     }
 
     /// Returns whether the membership comes from a recovery with `peers.json` and has no log entry yet.

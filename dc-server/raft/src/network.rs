@@ -31,7 +31,6 @@ use openraft::{
 };
 use primitives::msgpack;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use state::command::support::CommandGroup;
 use tokio::time::{Duration, Instant};
 use tracing::warn;
 
@@ -96,11 +95,6 @@ pub trait RaftTransport: Send + Sync + 'static {
         logged.clone()
     }
 
-    /// Returns whether server `id` announces that it knows a group of commands.
-    fn knows_commands(&self, _id: u64, _group: CommandGroup) -> bool {
-        true
-    }
-
     /// Sends a message to server `id` and returns the response.
     fn call(
         &self,
@@ -141,7 +135,7 @@ impl LocalLeader {
     }
 
     /// Returns the send time for a message, in microseconds since Raft was last started on this
-    /// server. It is at least 1, because 0 means that a message has no send time.
+    /// server. It is at least 1, because release 0.6 takes 0 for a missing time.
     fn time_us(&self) -> u64 {
         let elapsed = self.start.map(|start| start.elapsed()).unwrap_or_default();
         u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX - 1) + 1

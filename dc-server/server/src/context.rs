@@ -40,9 +40,9 @@ use bytes::Bytes;
 use lan_agent::{pool::LanPool, servers::server_status::ServerStatus};
 use raft::{Raft, ReadConsistency};
 use serde::{Serialize, de::DeserializeOwned};
-use state::{ApplyResult, LogCommand, WriteOp, command::support::CommandGroup};
+use state::{ApplyResult, LogCommand, WriteOp, command::CommandGroup};
 use tokio::time::Instant;
-use topology::{Datacenter, NodeRole, PoolMember};
+use topology::Datacenter;
 use transport::LinkEndpoint;
 use uuid::Uuid;
 use wan_federation::Federation;
@@ -162,17 +162,6 @@ impl Context {
         };
         Ok(Answer { outcome: AnswerOutcome::Found, meta, body: Bytes::from(body) })
     }
-}
-
-/// Tells whether the servers know this revision of [`CommandGroup::Confirmation`]. Servers outside the pool do not count:
-/// after a cold start, some of them may be missing.
-pub(crate) fn all_servers_know(members: &[PoolMember], revision: u32) -> bool {
-    let mut servers =
-        members.iter().filter(|it| it.is_alive() && it.profile.role == NodeRole::Server);
-    servers.all(|server| {
-        let tag = server.profile.tags.get(CommandGroup::Confirmation.tag());
-        tag.and_then(|known| known.parse::<u32>().ok()).is_some_and(|known| known >= revision)
-    })
 }
 
 pub(crate) fn json(value: &impl Serialize) -> Answer {

@@ -27,7 +27,7 @@ pub struct MeshConfig {
     pub domains: Vec<String>,
 }
 
-/// When the authority is created. Servers of earlier versions cannot open a state that has one.
+/// When the authority is created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MeshActivation {

@@ -1,7 +1,6 @@
 //! Metrics of a server.
 
 use std::{
-    fs,
     iter::zip,
     path::{Path, PathBuf},
     time::Duration,
@@ -12,6 +11,7 @@ use primitives::{
     series,
     series::{Counter, Gauge},
 };
+use procfs_core::{FromRead, process::Status};
 use raft::{Raft, RaftRole};
 use tokio::{
     sync::watch,
@@ -35,11 +35,11 @@ series! {
         /// Requests forwarded to the leader of the datacenter through another datacenter.
         detour: Counter = "causeway.dispatch.detour",
         /// Requests answered by this server as the leader.
-        as_leader: Counter = "causeway.dispatch.as_leader" formerly "causeway.dispatch.here",
+        as_leader: Counter = "causeway.dispatch.as_leader",
         /// Requests answered from the state of this server without the leader.
         local: Counter = "causeway.dispatch.local",
         /// Attempts to answer a request while there was no leader.
-        waiting: Counter = "causeway.dispatch.no_leader" formerly "causeway.dispatch.awaited",
+        waiting: Counter = "causeway.dispatch.no_leader",
         /// Writes rejected because the sender considers this datacenter the primary, but it is not.
         not_primary: Counter = "causeway.dispatch.not_primary",
     }
@@ -49,7 +49,7 @@ series! {
         /// Answers about the catalog that were encoded.
         encoded: Counter = "causeway.lookup.encoded",
         /// Answers about the catalog that were served from the cache of encoded answers.
-        cached: Counter = "causeway.lookup.cached" formerly "causeway.lookup.kept",
+        cached: Counter = "causeway.lookup.cached",
     }
 
     /// The certificate authority of the service mesh.
@@ -105,7 +105,7 @@ series! {
     /// State of Raft.
     pub struct RaftMetrics {
         /// 1 while this server is the leader, 0 otherwise.
-        leads: Gauge = "causeway.raft.is_leader" formerly "causeway.raft.leads",
+        leads: Gauge = "causeway.raft.is_leader",
         /// Current Raft term.
         term: Gauge = "causeway.raft.term",
         /// Index of the last log entry.
@@ -119,11 +119,11 @@ series! {
         /// Seconds since the last contact with the leader; 0 on the leader.
         last_contact: Gauge = "causeway.raft.last_contact.seconds",
         /// 1 if the Raft log can't be written any more, 0 otherwise.
-        broken: Gauge = "causeway.raft.log_failed" formerly "causeway.raft.broken",
+        broken: Gauge = "causeway.raft.log_failed",
         /// Number of voting servers.
         voters: Gauge = "causeway.raft.voters",
         /// Number of voting servers that do not respond to this leader; 0 on other servers.
-        voters_silent: Gauge = "causeway.raft.voters_unresponsive" formerly "causeway.raft.voters_silent",
+        voters_silent: Gauge = "causeway.raft.voters_unresponsive",
         /// 1 if a site has half of the voters or more, or only some voters have a site; 0 otherwise.
         site_rule_violated: Gauge = "causeway.raft.site_rule_violated",
     }
@@ -143,7 +143,7 @@ series! {
     /// Service failover.
     pub struct FailoverMetrics {
         /// Services whose lookups have failed over, completely or in part. Deployments do not count.
-        services: Gauge = "causeway.failover.services" formerly "causeway.failover.away",
+        services: Gauge = "causeway.failover.services",
         /// The highest percentage of the lookups of one service that has moved for a reason. Only the leader knows.
         moved: Gauge by reason = "causeway.failover.moved_percent",
         /// Services whose answers contain instances with failing checks, because of failover.max_failing.
@@ -176,8 +176,6 @@ series! {
         info: Gauge by datacenter, node, role, version = "causeway.agent.info",
         /// 1 for the current state of the agent's servers: reachable with a leader (connected), without a leader (leaderless), or unreachable (disconnected).
         server_status: Gauge by status = "causeway.agent.server_status",
-        /// Former name of causeway_agent_server_status, with the value "cut off" for "disconnected".
-        standing: Gauge by standing = "causeway.agent.standing",
         /// Main memory that the agent uses in bytes (resident set size).
         resident: Gauge = "causeway.memory.resident.bytes",
     }
@@ -252,18 +250,12 @@ impl DiskMetrics {
 impl AgentMetrics {
     /// Has no effect on systems without `/proc`.
     fn update_memory(&self) {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        if let Some(bytes) = resident_bytes(&status) {
-            self.resident.set(bytes as f64);
+        if let Some(kib) =
+            Status::from_file("/proc/self/status").ok().and_then(|status| status.vmrss)
+        {
+            self.resident.set((kib * 1024) as f64);
         }
     }
-}
-
-/// Parses the size in `/proc/self/status`.
-fn resident_bytes(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
-    kib.checked_mul(1024)
 }
 
 /// Updates the metrics about the agent, its connection to servers, its memory and its disk until it
@@ -280,12 +272,9 @@ pub async fn run_node_metrics(
     let mut tick = sample_ticks();
     loop {
         let now = server_status.borrow_and_update().reachability.as_str();
-        for (status, former) in
-            zip(["connected", "leaderless", "disconnected"], Reachability::NAMES)
+        for (status, name) in zip(["connected", "leaderless", "disconnected"], Reachability::NAMES)
         {
-            let value = bool_value(former == now);
-            metrics.server_status.with([status]).set(value);
-            metrics.standing.with([former]).set(value);
+            metrics.server_status.with([status]).set(bool_value(name == now));
         }
         tokio::select! {
             Ok(()) = server_status.changed() => {}
@@ -305,15 +294,4 @@ fn sample_ticks() -> Interval {
 
 fn bool_value(value: bool) -> f64 {
     f64::from(u8::from(value))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn resident_memory_is_in_bytes() {
-        assert_eq!(resident_bytes("VmSize:\t 9 kB\nVmRSS:\t    2048 kB\n"), Some(2_097_152));
-        assert_eq!(resident_bytes(""), None);
-    }
 }

@@ -41,7 +41,7 @@ use tracing::{info, warn};
 use transport::sockets::KernelSockets;
 use uuid::Uuid;
 
-use self::{pid_file::PidFile, systemd::ServiceManager};
+use self::pid_file::PidFile;
 use crate::{
     commands::{gossip_key, health_check::HealthResponder},
     config::{
@@ -202,9 +202,8 @@ async fn run_until_stopped(
 ) -> anyhow::Result<StopReason> {
     let agent = node.agent().clone();
     let mut running = tokio::spawn(node.run());
-    let systemd = ServiceManager::connect();
-    systemd.ready();
-    let _watchdog = AbortOnDropHandle::new(tokio::spawn(systemd.clone().run_watchdog()));
+    systemd::ready();
+    let _watchdog = AbortOnDropHandle::new(tokio::spawn(systemd::run_watchdog()));
     let mut parent_exited = std::pin::pin!(parent_exited());
     let reason = loop {
         tokio::select! {
@@ -216,10 +215,10 @@ async fn run_until_stopped(
             reason = signals.next() => break reason,
             () = &mut parent_exited => break StopReason::ParentExited,
             // The result is logged.
-            _ = hangup.recv() => drop(reload(&mut reloader, logging, &systemd).await),
-            Some(()) = changes.recv() => drop(reload(&mut reloader, logging, &systemd).await),
+            _ = hangup.recv() => drop(reload(&mut reloader, logging).await),
+            Some(()) = changes.recv() => drop(reload(&mut reloader, logging).await),
             request = requests.next() => {
-                let result = reload(&mut reloader, logging, &systemd).await;
+                let result = reload(&mut reloader, logging).await;
                 // The client may have disconnected in the meantime.
                 let _disconnected = request.send(result);
             }
@@ -231,7 +230,7 @@ async fn run_until_stopped(
         StopReason::ParentExited | StopReason::Stopped => false,
     };
     info!(?reason, leave, "stopping");
-    systemd.stopping();
+    systemd::stopping();
     let shutdown = async {
         if leave && let Err(error) = agent.leave(false).await {
             warn!(%error, "graceful leave failed; peers will see this node as failed");
@@ -253,15 +252,11 @@ async fn run_until_stopped(
 }
 
 /// Reloads the configuration and reopens the log file.
-async fn reload(
-    reloader: &mut Reloader,
-    logging: &Logging,
-    systemd: &ServiceManager,
-) -> ReloadResult {
-    systemd.reloading();
+async fn reload(reloader: &mut Reloader, logging: &Logging) -> ReloadResult {
+    systemd::reloading();
     logging.reopen();
     let result = reloader.reload().await;
-    systemd.ready();
+    systemd::ready();
     result
 }
 

@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::info;
 use uuid::Uuid;
 
-use crate::commands::agent::{self, systemd::ServiceManager};
+use crate::commands::agent::{self, systemd};
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -103,17 +103,16 @@ async fn serve(config: ProxyConfig) -> anyhow::Result<()> {
     info!(version = release::VERSION, "proxy starting");
     let ready = config.ready.clone();
     let stopping = config.stopping.clone();
-    let systemd = ServiceManager::connect();
     let signals = async {
         interrupt.wait().await;
-        systemd.stopping();
+        systemd::stopping();
         stopping.cancel();
         interrupt.wait().await;
     };
     let supervision = async {
         ready.cancelled().await;
-        systemd.ready();
-        systemd.clone().run_watchdog().await;
+        systemd::ready();
+        systemd::run_watchdog().await;
     };
     tokio::select! {
         outcome = proxy::run(config) => outcome?,

@@ -22,7 +22,7 @@ use wan_federation::{
     pool::seeds,
 };
 
-use crate::commands::agent::{self, systemd::ServiceManager};
+use crate::commands::agent::{self, systemd};
 
 /// Open files other than the sockets of flows.
 const RESERVED_FILES: u64 = 64;
@@ -138,16 +138,15 @@ async fn serve(
         names.join(" "),
     ));
     info!(%dc, addr = %gateway.local_addr()?, servers = names.len(), "gateway started");
-    let systemd = ServiceManager::connect();
-    systemd.ready();
+    systemd::ready();
     tokio::select! {
         biased;
         () = interrupt.wait() => {}
-        () = systemd.clone().run_watchdog() => {}
+        () = systemd::run_watchdog() => {}
         () = agent::parent_exited() => {}
         () = forwarding => {}
     }
-    systemd.stopping();
+    systemd::stopping();
     info!(flows = gateway.open_flows(), "gateway stopped");
     Ok(())
 }

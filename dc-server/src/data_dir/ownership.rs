@@ -20,7 +20,7 @@ use rustix::{
 use super::consul_client;
 
 /// Names in the data directory. They include all that the agent reads from a Consul client.
-const ENTRIES: [&str; 25] = [
+const ENTRIES: [&str; 26] = [
     "acl-bootstrap-reset",
     "acl-tokens.json",
     "actions.json",
@@ -42,6 +42,7 @@ const ENTRIES: [&str; 25] = [
     "serf",
     "services",
     "usage.json",
+    "version",
     "wan-clusters.json",
     "wan-lost",
     "wan-removed.json",

@@ -20,7 +20,7 @@ use lan_agent::http::{
     listen::{ListenConfig, SocketFileConfig},
     rules::{AccessRules, HttpLimits},
 };
-use tracing::{error, info};
+use tracing::info;
 use web_ui::WebUi;
 use xds::server::XdsServer;
 
@@ -84,24 +84,21 @@ pub(super) fn health_url(config: &config::AgentConfig) -> anyhow::Result<Option<
     }))
 }
 
-/// Opens the listeners for Envoy. Agents of version 0.1 start whatever these settings are, so a listener
-/// that is not possible is only logged.
+/// Opens the listeners for Envoy.
 pub(super) fn bind_grpc(
     config: &config::AgentConfig,
     me: &Identity,
     development: &Path,
-) -> (XdsServer, Option<HttpsAcceptor>) {
-    let log =
-        |error: &anyhow::Error| error!(error = format!("{error:#}"), "cannot listen for gRPC");
+) -> anyhow::Result<(XdsServer, Option<HttpsAcceptor>)> {
     let addresses = &config.addresses;
-    let tls = config
-        .tls
-        .grpc
-        .clone()
-        .map(|tls| acceptor(config, "gRPC", &addresses.grpc_tls, tls, me, development));
-    let acceptor = tls.and_then(|tls| tls.inspect_err(log).ok()?);
-    let listen = listeners(config, [&addresses.grpc, &addresses.grpc_tls], acceptor.as_ref());
-    (XdsServer::bind(&listen.inspect_err(log).unwrap_or_default()), acceptor)
+    let acceptor = match config.tls.grpc.clone() {
+        Some(tls) => acceptor(config, "gRPC", &addresses.grpc_tls, tls, me, development)?,
+        None => None,
+    };
+    let listen = listeners(config, [&addresses.grpc, &addresses.grpc_tls], acceptor.as_ref())?;
+    let server = XdsServer::bind(&listen)
+        .context("cannot serve gRPC: correct ports.grpc and ports.grpc_tls, or set them to -1")?;
+    Ok((server, acceptor))
 }
 
 /// Without an acceptor, the TCP addresses for TLS are left out.

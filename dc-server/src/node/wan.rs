@@ -30,13 +30,12 @@ use server::{
     rebuild::RebuildTask,
     replication::{RecordReplicator, status::ReplicationStatus},
 };
-use state::command::support::CommandGroup;
 use tokio::sync::mpsc;
 use topology::{MemberProfile, gossip, member::CLUSTER_TAG};
 use transport::{LinkEndpoint, LinkLimits};
 use wan_federation::{Detours, Federation, Runner};
 
-use super::{BackgroundTask, Environment, NodeBase};
+use super::{BackgroundTask, Environment, NodeBase, upgrade::CONFIRMATION_TAG};
 use crate::{config, data_dir::DataDir};
 
 /// Binds the WAN address, unless the WAN is disabled, restores the saved state of the federation
@@ -57,7 +56,7 @@ pub(super) fn start_federation(
 
     let mut tags = me.tags.clone();
     // Only the LAN pool needs this tag, and with all others a server could exceed `TAGS_MAX`.
-    tags.remove(CommandGroup::Confirmation.tag());
+    tags.remove(CONFIRMATION_TAG);
     if config.federation.mirrors {
         tags.insert(MIRRORS_TAG.to_owned(), String::new());
     }

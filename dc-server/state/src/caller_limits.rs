@@ -24,7 +24,7 @@ pub struct CallerLimit {
     #[serde(rename = "e", skip_serializing_if = "Option::is_none")]
     pub errors: Option<ErrorMove>,
     /// The last confirmed error rate, until reports show a recovery. It limits no lookups, but keeps a new leader from
-    /// taking its lack of reports for success. Earlier versions drop it.
+    /// taking its lack of reports for success.
     #[serde(rename = "f", skip_serializing_if = "Option::is_none")]
     pub failed_percent: Option<u8>,
 }

@@ -4,8 +4,6 @@
 //! each server that applies it decodes it once. Older servers ignore new fields. A new kind stops
 //! them with an error message, unless its number contains [`OPTIONAL`]: then they skip the command.
 
-pub mod support;
-
 mod request;
 mod table;
 
@@ -20,7 +18,6 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 pub use table::WriteOp;
 
 use super::record_table::changes::ChangeTime;
-use support::CommandGroup;
 
 /// Largest command, so that an entry always fits in one message. The APIs have lower limits: a
 /// larger command is a bug there.
@@ -32,8 +29,16 @@ pub const OPTIONAL: u16 = 0x8000;
 /// The number of [`WriteOp::Txn`].
 const TXN: u16 = 4;
 
-/// The number of [`WriteOp::Txn`] with operations on locks, which older servers do not know.
+/// The number of [`WriteOp::Txn`] with operations on locks.
 const TXN_WITH_LOCKS: u16 = 24;
+
+/// Commands that need special treatment when they are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommandGroup {
+    Acl,
+    /// Sessions and locks.
+    Sessions,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
@@ -123,7 +128,6 @@ impl LogCommand {
         WriteOp::read(if self.kind == TXN_WITH_LOCKS { TXN } else { self.kind }, self)
     }
 
-    /// Returns the group of commands that contains it; `None` if all versions know it.
     pub fn group(&self) -> Option<CommandGroup> {
         match self.kind {
             TXN_WITH_LOCKS => Some(CommandGroup::Sessions),

@@ -89,9 +89,7 @@ pub struct SnapshotHeader<M> {
     datacenter: Option<Datacenter>,
 }
 
-/// What the commands of [`CommandGroup::Maintenance`](crate::command::support::CommandGroup)
-/// change. Only written if it is not the default, so that earlier versions can read the snapshot
-/// until then.
+/// The gossip keys, the settings of autopilot, and the state of restores. Only written if it is not the default.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct MaintenanceFrame {
     #[serde(default)]

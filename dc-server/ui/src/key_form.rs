@@ -3,6 +3,8 @@
 //! Browsers change line breaks to CR LF, so the form remembers those of the value. What a text field
 //! cannot contain unchanged is edited as hexadecimal numbers.
 
+use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
+
 use crate::request::Fields;
 
 /// How a value is edited.
@@ -103,21 +105,19 @@ impl ValueForm {
 
 /// 32 bytes per line, in groups of 4.
 fn hex(value: &[u8]) -> String {
-    let group = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let line = |bytes: &[u8]| bytes.chunks(4).map(group).collect::<Vec<_>>().join(" ");
+    let line = |bytes: &[u8]| {
+        bytes.chunks(4).map(|group| HEXLOWER.encode(group)).collect::<Vec<_>>().join(" ")
+    };
     value.chunks(32).map(line).collect::<Vec<_>>().join("\n")
 }
 
 fn unhex(text: &str) -> Result<Vec<u8>, String> {
-    let digits: Vec<char> = text.chars().filter(|c| !c.is_whitespace()).collect();
-    if let Some(other) = digits.iter().find(|c| !c.is_ascii_hexdigit()) {
+    let digits = String::from_iter(text.split_whitespace());
+    if let Some(other) = digits.chars().find(|c| !c.is_ascii_hexdigit()) {
         return Err(format!("{other:?} is not a hexadecimal digit"));
     }
-    if !digits.len().is_multiple_of(2) {
-        return Err("The number of hexadecimal digits is odd: one is missing".to_owned());
-    }
-    let digit = |c: char| c.to_digit(16).unwrap_or_default() as u8;
-    Ok(digits.chunks(2).map(|pair| digit(pair[0]) << 4 | digit(pair[1])).collect())
+    let decoded = HEXLOWER_PERMISSIVE.decode(digits.as_bytes());
+    decoded.map_err(|_| "The number of hexadecimal digits is odd: one is missing".to_owned())
 }
 
 #[cfg(test)]

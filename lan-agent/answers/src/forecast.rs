@@ -142,7 +142,7 @@ pub struct Answers {
     pub pending_return: Option<PendingReturn>,
     /// The instances that would answer after the loss.
     pub then: Vec<AnsweringInstances>,
-    /// Who would answer after a drain of the same datacenters. Absent without `lose`, and from servers of version 0.2.
+    /// Who would answer after a drain of the same datacenters. Absent without `lose`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drained: Option<DrainedAnswer>,
     /// Whether the instances are the proxies of the service: if no proxy would remain, if the service only has
@@ -176,11 +176,10 @@ pub struct AnsweringInstances {
     /// Number of instances that get lookups, at least 1. A single answer may have fewer.
     #[serde(default)]
     pub instances: usize,
-    /// The sum of the weights of the instances; 0 if a server of version 0.1 has answered.
+    /// The sum of the weights of the instances.
     #[serde(default)]
     pub weight: u64,
-    /// The percentage of the lookups that the instances get. Absent from servers before 0.4, and behind routers and
-    /// splitters.
+    /// The percentage of the lookups that the instances get. Absent behind routers and splitters.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub share: Option<u8>,
 }
@@ -403,8 +402,7 @@ pub struct PendingReturn {
     /// The datacenters that lookups have left, and that have too few healthy instances.
     #[cfg_attr(test, schemars(with = "Vec<String>"))]
     pub incomplete: Vec<Datacenter>,
-    /// Whether the target has recovered, and the return waits for `causeway failover return`. Servers of version 0.4 and
-    /// earlier do not report this.
+    /// Whether the target has recovered, and the return waits for `causeway failover return`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub needs_operator: bool,
 }
@@ -549,7 +547,7 @@ impl Reason {
 }
 
 impl AnsweringInstances {
-    /// Returns the sum of the weights of the instances, or their number if the server has sent no weights.
+    /// Returns the sum of the weights of the instances, or their number if all weights are 0.
     pub fn capacity(&self) -> f64 {
         (if self.weight == 0 { self.instances as u64 } else { self.weight }) as f64
     }

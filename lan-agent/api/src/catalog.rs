@@ -100,7 +100,7 @@ pub struct CatalogNode {
     /// Only the leader sets this.
     #[serde(rename = "u", default, skip_serializing_if = "Option::is_none")]
     pub unconfirmed: Option<Unconfirmed>,
-    /// Only the leader sets this, to what the agent announces in gossip. Earlier versions drop it.
+    /// Only the leader sets this, to what the agent announces in gossip.
     #[serde(rename = "sf", default, skip_serializing_if = "Option::is_none")]
     pub sync_failure: Option<SyncFailure>,
 }

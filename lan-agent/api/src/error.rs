@@ -41,7 +41,7 @@ pub enum RpcError {
     #[error("No path to datacenter")]
     NoPath {
         dc: Datacenter,
-        /// Lists the known datacenters. Empty if a server of an earlier version answered.
+        /// Lists the known datacenters.
         reason: String,
     },
     /// 500: the datacenter is known, but marked as lost.

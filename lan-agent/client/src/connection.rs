@@ -153,8 +153,8 @@ impl AgentConnection {
 
     /// Connects unless the connection is open. Callers use this to tell a request that was never sent from one whose
     /// effect is unknown.
-    pub async fn ensure_open(&mut self, timeout: Duration) -> anyhow::Result<()> {
-        self.open = Some(self.take_connection(Instant::now() + timeout).await?);
+    pub async fn ensure_open(&mut self) -> anyhow::Result<()> {
+        self.open = Some(self.take_connection().await?);
         Ok(())
     }
 
@@ -190,7 +190,7 @@ impl AgentConnection {
                 let hint = token::hint(&self.headers);
                 return Ok(ApiResponse { status: head.status, headers: head.headers, body, hint });
             }
-            let reply = self.send_head(request, deadline).await?;
+            let reply = self.send_head(request).await?;
             self.read(reply).await
         };
         let response = timeout_at(deadline, exchange).await;
@@ -209,7 +209,7 @@ impl AgentConnection {
         let uri = self.uri(request.path, request.query);
         let (call, request) = self.prepare(request.method, &uri, request.body)?;
         let deadline = Instant::now() + timeout;
-        let head = timeout_at(deadline, self.send_head(request, deadline)).await;
+        let head = timeout_at(deadline, self.send_head(request)).await;
         let head = head.unwrap_or_else(|_| Err(timeout_error(timeout)));
         let reply = head.map_err(|error| call.failed(&error))?;
         if reply.head.status.is_success() {
@@ -239,12 +239,8 @@ impl AgentConnection {
     }
 
     /// Returns the response, whose body may still arrive.
-    async fn send_head(
-        &mut self,
-        mut request: Request<RequestBody>,
-        deadline: Instant,
-    ) -> anyhow::Result<HttpReply> {
-        let open = self.take_connection(deadline).await?;
+    async fn send_head(&mut self, mut request: Request<RequestBody>) -> anyhow::Result<HttpReply> {
+        let open = self.take_connection().await?;
         let Some(forwarding) = &self.forwarding else {
             return open.send(request).await.map_err(with_causes);
         };
@@ -259,13 +255,12 @@ impl AgentConnection {
     }
 
     /// Returns the open connection, or a new one.
-    async fn take_connection(&mut self, deadline: Instant) -> anyhow::Result<HttpConnection> {
+    async fn take_connection(&mut self) -> anyhow::Result<HttpConnection> {
         if let Some(open) = self.open.take().filter(|connection| !connection.is_closed()) {
             return Ok(open);
         }
-        let limit = Instant::now() + CONNECT_TIMEOUT;
         let (open, forwarding) =
-            timeout_at(limit, self.target.connect(&self.proxies, limit.min(deadline)))
+            tokio::time::timeout(CONNECT_TIMEOUT, self.target.connect(&self.proxies))
                 .await
                 .unwrap_or_else(|_| Err(anyhow!("could not connect within {CONNECT_TIMEOUT:?}")))?;
         self.forwarding = forwarding;
@@ -363,7 +358,7 @@ mod tests {
     async fn error_of_the_proxy_is_no_answer_of_the_agent() {
         let (response, _) = get_through_proxy("HTTP/1.1 404 -\r\n\r\n").await;
         let error = response.err().unwrap().to_string();
-        assert!(error.contains("dial tcp") && error.ends_with("404 Not Found"), "{error}");
+        assert!(error.contains("sent to the proxy") && error.ends_with("404 Not Found"), "{error}");
     }
 
     #[test]

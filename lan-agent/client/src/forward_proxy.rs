@@ -1,17 +1,8 @@
 //! Forward proxies: `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, for all clients of other systems.
-//!
-//! ```text
-//! direct   ├────────────────────────────────────────────┤ deadline
-//! proxy    ·· head start ··├────────────────────────────┤           the first connection is used
-//! ```
-//!
-//! Docker sets these variables unasked, and its proxy rarely reaches private addresses. Therefore the proxy is only
-//! tried after the direct connection has failed, or has not succeeded within its head start. The request is sent
-//! once, on one of the two connections. A proxy that fails, or an invalid variable, does not end the direct attempt.
 
 mod exclusions;
 
-use std::{fmt::Display, pin::pin, sync::Arc, time::Duration};
+use std::{fmt::Display, sync::Arc};
 
 use anyhow::{Context, anyhow, bail, ensure};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -25,14 +16,7 @@ use percent_encoding::percent_decode_str;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    time::{Instant, timeout, timeout_at},
 };
-
-/// Longer than the second after which TCP repeats a lost handshake.
-const TUNNEL_HEAD_START_MAX: Duration = Duration::from_secs(2);
-
-/// Longer than the five seconds after which the system asks its second name server.
-const PLAIN_HEAD_START_MAX: Duration = Duration::from_secs(7);
 
 /// Longest response to `CONNECT`, in bytes.
 const HEAD_LEN_MAX: usize = 16 << 10;
@@ -67,13 +51,12 @@ pub struct RoutedStream {
     pub forwarding: Option<Forwarding>,
 }
 
-/// Requests go to a proxy, which can answer with an error of its own. The text says why, for errors.
+/// Requests go to a proxy, which can answer with an error of its own. The text is for such errors.
 #[derive(Debug, Clone, derive_more::Display)]
-#[display("{direct_error}; sent to the proxy {}", proxy.address)]
+#[display("sent to the proxy {}", proxy.address)]
 pub struct Forwarding {
     proxy: ProxyServer,
     destination: Authority,
-    direct_error: String,
 }
 
 /// An invalid variable has its error, which only matters if the proxy is needed.
@@ -115,49 +98,18 @@ impl ForwardProxies {
         }))
     }
 
-    /// Connects with `direct`, or else through the proxy. If no proxy applies, this only waits for `direct`, so
-    /// the caller has to enforce the deadline, too.
+    /// Connects through the proxy of the destination, or with `direct` if it has none. The caller sets the deadline.
     pub async fn connect<E: Display>(
         &self,
         destination: Destination<'_>,
         direct: impl Future<Output = Result<TcpStream, E>>,
-        deadline: Instant,
     ) -> Result<RoutedStream, String> {
-        let direct = async { direct.await.map_err(|error| format!("{error:#}")) };
-        let Some(proxy) = self.select(destination) else { return direct.await.map(unforwarded) };
-        let mut direct = pin!(direct);
-        let time_left = deadline.saturating_duration_since(Instant::now());
-        let mut direct_error = None;
-        match timeout(head_start(destination.traffic, time_left), &mut direct).await {
-            Ok(Ok(stream)) => return Ok(unforwarded(stream)),
-            Ok(Err(error)) => direct_error = Some(error),
-            Err(_) => {}
-        }
-        let silent = || format!("no direct connection to {}", destination.host);
-        let reason = direct_error.clone().unwrap_or_else(silent);
-        let mut proxied = pin!(self.connect_proxy(proxy, destination, reason));
-        let mut proxy_error = None;
-        let race = async {
-            while direct_error.is_none() || proxy_error.is_none() {
-                tokio::select! {
-                    biased;
-                    result = &mut direct, if direct_error.is_none() => match result {
-                        Ok(stream) => return Some(unforwarded(stream)),
-                        Err(error) => direct_error = Some(error),
-                    },
-                    result = &mut proxied, if proxy_error.is_none() => match result {
-                        Ok(stream) => return Some(stream),
-                        Err(error) => proxy_error = Some(format!("{error:#}")),
-                    },
-                }
+        match self.select(destination) {
+            Some(proxy) => {
+                self.connect_proxy(proxy, destination).await.map_err(|error| format!("{error:#}"))
             }
-            None
-        };
-        let connected = timeout_at(deadline, race).await.ok().flatten();
-        connected.ok_or_else(|| {
-            let proxy_error = proxy_error.as_deref().unwrap_or("the proxy did not answer in time");
-            format!("{}; {proxy_error}", direct_error.unwrap_or_else(silent))
-        })
+            None => direct.await.map(unforwarded).map_err(|error| format!("{error:#}")),
+        }
     }
 
     fn select(&self, destination: Destination<'_>) -> Option<&Result<ProxyServer, String>> {
@@ -173,7 +125,6 @@ impl ForwardProxies {
         &self,
         proxy: &Result<ProxyServer, String>,
         destination: Destination<'_>,
-        direct_error: String,
     ) -> anyhow::Result<RoutedStream> {
         let proxy = proxy.clone().map_err(|error| anyhow!(error))?;
         let authority = destination.authority()?;
@@ -181,7 +132,7 @@ impl ForwardProxies {
         let mut stream = proxy.dial(&self.0.resolver).await.context(context.clone())?;
         match destination.traffic {
             Traffic::PlainHttp => {
-                let forwarding = Forwarding { proxy, destination: authority, direct_error };
+                let forwarding = Forwarding { proxy, destination: authority };
                 Ok(RoutedStream { stream, forwarding: Some(forwarding) })
             }
             Traffic::Tunnelled => {
@@ -260,17 +211,6 @@ impl ProxyServer {
             Some((_, status)) => bail!("CONNECT was answered with {status}"),
             None => bail!("the response to CONNECT is not HTTP"),
         }
-    }
-}
-
-/// Returns how long only the direct connection is tried.
-///
-/// A tunnel proves that the proxy reaches the destination, so it can be tried early. For plain HTTP, only the
-/// response shows that, and the request cannot be taken back. So the direct connection gets most of the time.
-fn head_start(traffic: Traffic, time_left: Duration) -> Duration {
-    match traffic {
-        Traffic::PlainHttp => (time_left / 4 * 3).min(PLAIN_HEAD_START_MAX),
-        Traffic::Tunnelled => (time_left / 4).min(TUNNEL_HEAD_START_MAX),
     }
 }
 

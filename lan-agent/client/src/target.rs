@@ -18,10 +18,7 @@ use certs::{
 use futures::future::BoxFuture;
 use hyper::{Request, Response};
 use primitives::boolean;
-use tokio::{
-    net::{TcpStream, UnixStream},
-    time::Instant,
-};
+use tokio::net::{TcpStream, UnixStream};
 
 use crate::{
     exchange::{HttpConnection, RequestBody, with_causes},
@@ -90,17 +87,16 @@ impl AgentTarget {
     pub(crate) async fn connect(
         &self,
         proxies: &ForwardProxies,
-        deadline: Instant,
     ) -> anyhow::Result<(HttpConnection, Option<Forwarding>)> {
         let mut forwarding = None;
         let connection = match self {
             Self::Http(addr) => {
-                let routed = route(addr, Traffic::PlainHttp, proxies, deadline).await?;
+                let routed = route(addr, Traffic::PlainHttp, proxies).await?;
                 forwarding = routed.forwarding;
                 HttpConnection::open(routed.stream).await
             }
             Self::Https(addr, connector) => {
-                let stream = route(addr, Traffic::Tunnelled, proxies, deadline).await?.stream;
+                let stream = route(addr, Traffic::Tunnelled, proxies).await?.stream;
                 let stream = connector.connect(host_of(addr), stream).await;
                 HttpConnection::open(stream.map_err(|error| tls_error(&error))?).await
             }
@@ -207,11 +203,10 @@ async fn route(
     addr: &str,
     traffic: Traffic,
     proxies: &ForwardProxies,
-    deadline: Instant,
 ) -> anyhow::Result<RoutedStream> {
     let port = addr.rsplit(':').next().unwrap_or_default().parse()?;
     let destination = Destination { traffic, host: host_of(addr), port };
-    proxies.connect(destination, dial(addr), deadline).await.map_err(anyhow::Error::msg)
+    proxies.connect(destination, dial(addr)).await.map_err(anyhow::Error::msg)
 }
 
 async fn dial(addr: &str) -> anyhow::Result<TcpStream> {

@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     pub(super) fn gauge_by_service(name: &'static str) -> Series<Gauge, 1> {
-        Series::new(name, &[], ["service"], "")
+        Series::new(name, ["service"], "")
     }
 
     fn filled() -> MetricsRegistry {

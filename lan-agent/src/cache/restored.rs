@@ -8,6 +8,7 @@ use std::sync::Arc;
 use api::acl::Secret;
 use arc_swap::ArcSwap;
 use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::HEXLOWER;
 use imbl::OrdMap;
 
 use super::{CacheKey, file::SavedEntry};
@@ -56,6 +57,6 @@ pub(super) fn for_file(key: &CacheKey) -> CacheKey {
         return key.clone();
     }
     let hash = digest(&SHA256, key.token.expose().as_bytes());
-    let hash: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = HEXLOWER.encode(hash.as_ref());
     CacheKey { token: Secret::new(format!("sha256:{hash}")), ..key.clone() }
 }

@@ -6,7 +6,6 @@ use std::{sync::Arc, time::Duration};
 use api::definition::HttpProbe;
 use client::forward_proxy::ForwardProxies;
 use primitives::duration;
-use tokio::time::{Instant, timeout_at};
 
 use super::{docker::DockerHost, http, prober::ProbeContext, tls::CheckCredentials};
 
@@ -25,11 +24,10 @@ impl CallbackClient {
 
     /// Sends a request; status 2xx is success. An error does not contain the URL or the body of the response.
     pub(crate) async fn send(&self, request: &HttpProbe, timeout: Duration) -> Result<(), String> {
-        let deadline = Instant::now() + timeout;
         let method = if request.method.is_empty() { "GET" } else { &request.method };
-        let sending = http::send_following_redirects(request, method, &self.0, deadline);
+        let sending = http::send_following_redirects(request, method, &self.0);
         let timed_out = |_| format!("no response within {}", duration::format(timeout));
-        let status = timeout_at(deadline, sending).await.map_err(timed_out)??.head.status;
+        let status = tokio::time::timeout(timeout, sending).await.map_err(timed_out)??.head.status;
         if status.is_success() { Ok(()) } else { Err(format!("the response has status {status}")) }
     }
 }

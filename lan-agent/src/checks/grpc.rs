@@ -19,7 +19,6 @@ use hyper::{
     header::{CONTENT_TYPE, HeaderValue, TE, USER_AGENT},
 };
 use prost::Message;
-use tokio::time::Instant;
 
 use super::{CheckResult, connect::CheckTarget, http, prober::ProbeContext, tls::AlpnOffer};
 
@@ -43,12 +42,8 @@ struct HealthCheckResponse {
 }
 
 /// Sends one request. The caller enforces the deadline.
-pub(super) async fn check(
-    grpc: &TargetProbe,
-    tools: &ProbeContext,
-    deadline: Instant,
-) -> CheckResult {
-    match query_health(grpc, tools, deadline).await {
+pub(super) async fn check(grpc: &TargetProbe, tools: &ProbeContext) -> CheckResult {
+    match query_health(grpc, tools).await {
         Ok("SERVING") => CheckResult::passing(format!("gRPC check {}: success", grpc.target)),
         Ok(status) => {
             CheckResult::critical(format!("gRPC {} serving status: {status}", grpc.target))
@@ -57,14 +52,10 @@ pub(super) async fn check(
     }
 }
 
-async fn query_health(
-    grpc: &TargetProbe,
-    tools: &ProbeContext,
-    deadline: Instant,
-) -> Result<&'static str, String> {
+async fn query_health(grpc: &TargetProbe, tools: &ProbeContext) -> Result<&'static str, String> {
     let (address, service) = grpc.target.split_once('/').unwrap_or((&grpc.target, ""));
     let target = CheckTarget::parse(address).map_err(|error| error.to_string())?;
-    let routed = tools.route(&target, Traffic::Tunnelled, deadline).await?;
+    let routed = tools.route(&target, Traffic::Tunnelled).await?;
     let stream = tools.secure(grpc, &target, AlpnOffer::Http2, routed.stream).await?;
     let scheme = if grpc.use_tls { "https" } else { "http" };
     call(stream, scheme, &target, service).await

@@ -62,7 +62,7 @@ pub(super) async fn check(
     let method = if http.method.is_empty() { "GET" } else { &http.method };
     let request = format!("HTTP {method} {}", without_password(&http.url));
 
-    match timeout_at(deadline, send_following_redirects(http, method, tools, deadline)).await {
+    match timeout_at(deadline, send_following_redirects(http, method, tools)).await {
         Ok(Ok(mut reply)) => {
             let mut output = OutputTail::new(output_len_max);
             // The status is known: errors in the body do not matter.
@@ -115,11 +115,10 @@ pub(super) async fn send_following_redirects(
     http: &HttpProbe,
     method: &str,
     tools: &ProbeContext,
-    deadline: Instant,
 ) -> Result<HttpReply, String> {
     let mut request = PreparedRequest::new(http, method)?;
     for _ in 0..=REDIRECTS_MAX {
-        let reply = request.send(&http.tls, tools, deadline).await?;
+        let reply = request.send(&http.tls, tools).await?;
         match redirect_location(&reply).filter(|_| !http.disable_redirects) {
             None => return Ok(reply),
             Some(location) => request.redirect(reply.head.status, &location)?,
@@ -164,17 +163,12 @@ impl PreparedRequest {
     }
 
     /// Sends it over a new connection. A reply that came from a proxy has its [`Forwarding`] as an extension.
-    async fn send(
-        &self,
-        tls: &CheckTlsOptions,
-        tools: &ProbeContext,
-        deadline: Instant,
-    ) -> Result<HttpReply, String> {
+    async fn send(&self, tls: &CheckTlsOptions, tools: &ProbeContext) -> Result<HttpReply, String> {
         if self.url.scheme == Scheme::Http {
-            let routed = tools.route(&self.url.target, Traffic::PlainHttp, deadline).await?;
+            let routed = tools.route(&self.url.target, Traffic::PlainHttp).await?;
             return self.send_plain(routed).await;
         }
-        let stream = tools.route(&self.url.target, Traffic::Tunnelled, deadline).await?.stream;
+        let stream = tools.route(&self.url.target, Traffic::Tunnelled).await?.stream;
         let host = &self.url.target.host;
         let connected = tools.tls.connect(tls, AlpnOffer::Http, host, stream).await;
         let stream = connected.map_err(|error| error.to_string())?;

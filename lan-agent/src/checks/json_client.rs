@@ -66,13 +66,8 @@ impl JsonClient {
         );
 
         let exchange = async {
-            let mut reply = http::send_following_redirects(
-                &http,
-                &http.method,
-                &self.context,
-                request.deadline,
-            )
-            .await?;
+            let mut reply =
+                http::send_following_redirects(&http, &http.method, &self.context).await?;
             let len_max = request.response_len_max;
             let body = reply.read(len_max).await.map_err(|error| match error {
                 ExchangeError::TooLong => format!("the response has more than {len_max} bytes"),

@@ -12,10 +12,7 @@ use client::{
     forward_proxy::{Destination, ForwardProxies, RoutedStream, Traffic},
 };
 use primitives::duration;
-use tokio::{
-    net::TcpStream,
-    time::{Instant, timeout},
-};
+use tokio::{net::TcpStream, time::timeout};
 
 use super::{
     CheckResult,
@@ -101,15 +98,14 @@ impl ProbeContext {
         })
     }
 
-    /// Connects directly, or else through a forward proxy. The caller enforces the deadline.
+    /// Connects through the forward proxy of the target, if it has one. The caller enforces the deadline.
     pub(super) async fn route(
         &self,
         target: &CheckTarget,
         traffic: Traffic,
-        deadline: Instant,
     ) -> Result<RoutedStream, String> {
         let destination = Destination { traffic, host: &target.host, port: target.port };
-        self.proxies.connect(destination, self.open(target), deadline).await
+        self.proxies.connect(destination, self.open(target)).await
     }
 
     /// Connects directly to `host:port`, with TLS if the check uses it. The caller sets the deadline.
@@ -207,7 +203,7 @@ impl ConfiguredProbe {
                 with_timeout(time_limit, &tcp.target, tcp::check(tcp, context)).await
             }
             ProbeKind::Grpc(grpc) => {
-                let result = grpc::check(grpc, context, Instant::now() + time_limit);
+                let result = grpc::check(grpc, context);
                 with_timeout(time_limit, &grpc.target, result).await
             }
             ProbeKind::H2Ping(ping) => {

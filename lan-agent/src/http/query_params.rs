@@ -21,9 +21,8 @@ impl QueryParams {
     pub(super) fn parse(query: &str) -> Self {
         let mut params = Self::default();
         params.text.reserve(query.len());
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            params.push(&decode_param(name), &decode_param(value));
+        for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+            params.push(&name, &value);
         }
         match params.get("datacenter") {
             Some(dc) if params.get("dc").is_none_or(str::is_empty) => params.with_first("dc", dc),
@@ -82,14 +81,6 @@ impl QueryParams {
 /// Percent-decodes a path; `None` if the result is not UTF-8.
 pub(super) fn decode_path(path: &str) -> Option<Cow<'_, str>> {
     percent_decode_str(path).decode_utf8().ok()
-}
-
-/// Percent-decodes a part of a query string, in which a plus sign stands for a space.
-fn decode_param(text: &str) -> Cow<'_, str> {
-    if !text.bytes().any(|byte| matches!(byte, b'+' | b'%')) {
-        return Cow::Borrowed(text);
-    }
-    Cow::Owned(percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().into_owned())
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use api::{
     definition::CheckDefinition,
 };
 use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::HEXLOWER;
 use host::files;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -92,7 +93,7 @@ impl RegistrationStore {
 
     fn path<T>(&self, kind: &RecordKind<T>, id: &Text) -> PathBuf {
         let hash = digest(&SHA256, id.as_bytes());
-        let name: String = hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        let name = HEXLOWER.encode(hash.as_ref());
         self.dir.join(kind.0).join(name + ".json")
     }
 

@@ -454,10 +454,7 @@ fn are_keys_of_servers(members: &[PoolMember], me: &NodeName, index: u64) -> boo
 /// prove nothing.
 fn server_contact(members: &[PoolMember], me: &NodeName) -> ServerContact {
     let mut servers = members.iter().filter(|member| is_live_server(member, me));
-    // Versions before 0.2.0 do not announce their cluster in the LAN pool.
-    let has_cluster =
-        |server: &MemberProfile| server.cluster().is_some() || server.version.starts_with("0.1.");
-    if servers.any(|member| has_cluster(&member.profile)) {
+    if servers.any(|member| member.profile.cluster().is_some()) {
         ServerContact::Reached
     } else {
         ServerContact::Unreached
@@ -567,8 +564,7 @@ mod tests {
         assert_eq!(contact(&server), ServerContact::Reached);
         server.profile.tags.clear();
         assert_eq!(contact(&server), ServerContact::Unreached);
-        server.profile.version = "0.1.0".to_owned();
-        assert_eq!(contact(&server), ServerContact::Reached, "it cannot announce its cluster");
+        let mut server = member("s1", NodeRole::Server, MemberStatus::Alive, 0);
         server.status = MemberStatus::Failed;
         assert_eq!(contact(&server), ServerContact::Unreached);
     }

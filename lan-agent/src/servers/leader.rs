@@ -11,7 +11,7 @@
 //!
 //! The preferred server names the leader in its heartbeats ([`heartbeat_payload`]). As soon as it
 //! names another one or none, requests go through it again, so that a failed leader delays them no
-//! longer than without the direct connection. Servers of earlier versions do not name the leader.
+//! longer than without the direct connection.
 
 use std::time::Duration;
 

@@ -7,22 +7,21 @@
 //!         /// Requests, by datacenter and outcome.
 //!         answered: Counter by dc, outcome = "causeway.requests.answered",
 //!         /// Requests in progress.
-//!         active: Gauge = "causeway.requests.active" formerly "causeway.requests.under_way",
+//!         active: Gauge = "causeway.requests.active",
 //!     }
 //! }
 //! ```
 //!
 //! `RequestMetrics::resolve()` registers them. A metric without labels is a handle, so that recording
-//! is a single atomic operation; [`Series::with`] returns the handle for certain labels. A metric
-//! with a former name is exported under both names, because dashboards depend on them.
+//! is a single atomic operation; [`Series::with`] returns the handle for certain labels.
 //!
 //! A series whose labels name something that can end, such as a service, has to end with it
 //! ([`Series::remove`]), because the number of series is limited.
 
-use std::{iter::zip, marker::PhantomData, sync::Arc};
+use std::{iter::zip, marker::PhantomData};
 
+use metrics::Label;
 pub use metrics::{Counter, Gauge, Histogram};
-use metrics::{CounterFn, GaugeFn, HistogramFn, Label};
 
 /// The `metrics` crate cannot remove a series. So a registration with this target in its metadata tells
 /// the recorder to remove the series instead.
@@ -31,30 +30,20 @@ pub const REMOVAL_TARGET: &str = "causeway::series::removal";
 /// A metric with labels.
 pub struct Series<T, const LABELS: usize> {
     name: &'static str,
-    former_names: &'static [&'static str],
     labels: [&'static str; LABELS],
     kind: PhantomData<T>,
 }
 
 impl<T: SeriesKind, const LABELS: usize> Series<T, LABELS> {
     /// Describes the metric to the recorder of this process.
-    pub fn new(
-        name: &'static str,
-        former_names: &'static [&'static str],
-        labels: [&'static str; LABELS],
-        help: &'static str,
-    ) -> Self {
-        for name in [name].iter().chain(former_names) {
-            T::describe(name, help.trim());
-        }
-        Self { name, former_names, labels, kind: PhantomData }
+    pub fn new(name: &'static str, labels: [&'static str; LABELS], help: &'static str) -> Self {
+        T::describe(name, help.trim());
+        Self { name, labels, kind: PhantomData }
     }
 
     /// Returns the handle for these values of the labels.
     pub fn with(&self, values: [&str; LABELS]) -> T {
-        let register = |name| T::register(name, self.labels_with(values));
-        let former = self.former_names.iter().map(|name| register(name));
-        former.fold(register(self.name), T::joined)
+        T::register(self.name, self.labels_with(values))
     }
 
     /// Ends the series with these values of the labels, if it exists. Its handles have no effect
@@ -62,9 +51,7 @@ impl<T: SeriesKind, const LABELS: usize> Series<T, LABELS> {
     ///
     /// statsd keeps the last value of a gauge, so set a gauge to its final value first.
     pub fn remove(&self, values: [&str; LABELS]) {
-        for name in [self.name].iter().chain(self.former_names) {
-            T::remove(name, self.labels_with(values));
-        }
+        T::remove(self.name, self.labels_with(values));
     }
 
     fn labels_with(&self, values: [&str; LABELS]) -> Vec<Label> {
@@ -77,8 +64,6 @@ pub trait SeriesKind {
     fn describe(name: &'static str, help: &'static str);
     fn register(name: &'static str, labels: Vec<Label>) -> Self;
     fn remove(name: &'static str, labels: Vec<Label>);
-    /// Returns a handle that records in both series.
-    fn joined(self, other: Self) -> Self;
 }
 
 macro_rules! series_kind {
@@ -95,10 +80,6 @@ macro_rules! series_kind {
             fn remove(name: &'static str, labels: Vec<Label>) {
                 let _handle = metrics::$register!(target: REMOVAL_TARGET, name, labels);
             }
-
-            fn joined(self, other: Self) -> Self {
-                Self::from_arc(Arc::new(Joined(self, other)))
-            }
         }
     };
 }
@@ -106,44 +87,6 @@ macro_rules! series_kind {
 series_kind!(Counter, describe_counter, counter);
 series_kind!(Gauge, describe_gauge, gauge);
 series_kind!(Histogram, describe_histogram, histogram);
-
-struct Joined<T>(T, T);
-
-impl CounterFn for Joined<Counter> {
-    fn increment(&self, value: u64) {
-        self.0.increment(value);
-        self.1.increment(value);
-    }
-
-    fn absolute(&self, value: u64) {
-        self.0.absolute(value);
-        self.1.absolute(value);
-    }
-}
-
-impl GaugeFn for Joined<Gauge> {
-    fn increment(&self, value: f64) {
-        self.0.increment(value);
-        self.1.increment(value);
-    }
-
-    fn decrement(&self, value: f64) {
-        self.0.decrement(value);
-        self.1.decrement(value);
-    }
-
-    fn set(&self, value: f64) {
-        self.0.set(value);
-        self.1.set(value);
-    }
-}
-
-impl HistogramFn for Joined<Histogram> {
-    fn record(&self, value: f64) {
-        self.0.record(value);
-        self.1.record(value);
-    }
-}
 
 /// Declares structs of metrics ([`mod@crate::series`]). The doc comment of a field is its help text.
 #[macro_export]
@@ -158,7 +101,7 @@ macro_rules! series {
         $(#[$attribute:meta])*
         $vis:vis struct $name:ident {$(
             $(#[doc = $help:literal])+
-            $field:ident: $kind:ident $(by $($label:ident),+)? = $series:literal $(formerly $former:literal)?,
+            $field:ident: $kind:ident $(by $($label:ident),+)? = $series:literal,
         )*}
     )*) => {$(
         $(#[$attribute])*
@@ -173,7 +116,7 @@ macro_rules! series {
                     $field: {
                         let labels = [$($(stringify!($label)),+)?];
                         let series =
-                            $crate::series::Series::new($series, &[$($former)?], labels, concat!($($help),+));
+                            $crate::series::Series::new($series, labels, concat!($($help),+));
                         $crate::series!(@value series $($($label)+)?)
                     },
                 )*}

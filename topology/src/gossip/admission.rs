@@ -20,12 +20,8 @@ use bytes::Bytes;
 use primitives::overflow::count_overflow;
 
 use super::{
-    GossipEngine, GossipEvent, GossipOutput,
-    identity::is_same_process,
-    packet::PacketKind,
-    record::MemberRecord,
-    segments::conflict_in_other_segment,
-    state::{self, StateEntry},
+    GossipEngine, GossipEvent, GossipOutput, identity::is_same_process, packet::PacketKind,
+    record::MemberRecord, segments::conflict_in_other_segment, state,
 };
 use crate::{
     member::{MemberProfile, NodeRole, PoolMember, segment_label},
@@ -182,8 +178,7 @@ impl GossipEngine {
     /// for more than 64 members, or a rejection. `members` lists the members of all LAN segments;
     /// it can be empty if this server has only one segment.
     ///
-    /// If the sender cannot be recognised (`sender_of`), only those records are merged that would be
-    /// admitted as the sender's. A malformed state is counted and answered with the full state.
+    /// A state that is malformed or does not mark its sender is counted, and answered with the full state.
     ///
     /// Fails if another server has rejected this server, or if this server is alone and the node is a
     /// server with the same name or node ID that started first.
@@ -198,40 +193,32 @@ impl GossipEngine {
         out: &mut Vec<GossipOutput>,
     ) -> Result<Bytes, NotJoined> {
         self.now = now;
-        let Ok(mut read) = state::decode(state) else {
+        let with_sender = state::decode(state).ok().and_then(|read| {
+            let sender = read.entries.iter().find(|entry| entry.is_sender)?.record.clone();
+            Some((read, sender))
+        });
+        let Some((mut read, node)) = with_sender else {
             self.invalid_messages += 1;
             return Ok(self.export());
         };
 
-        let node = self.sender_of(&read.entries, peer).cloned();
-        if let Some(node) = &node
-            && let Some(reason) = self.check_admission(node, peer, members)?
-        {
+        if let Some(reason) = self.check_admission(&node, peer, members)? {
             let answer = state::encode_rejection(&reason);
-            if self.rejections.add(node, &reason, now) {
+            if self.rejections.add(&node, &reason, now) {
                 let profile = node.profile.clone();
                 out.push(GossipOutput::Event(GossipEvent::Rejected { profile, reason }));
             }
             return Ok(answer);
         }
 
-        if node.is_none() {
-            read.removals.clear();
-            for entry in std::mem::take(&mut read.entries) {
-                if self.check_admission(&entry.record, peer, members)?.is_none() {
-                    read.entries.push(entry);
-                }
-            }
-        }
-
-        let new = node.as_ref().filter(|node| !self.member_list.is_member(node.identity()));
+        let is_new = !self.member_list.is_member(node.identity());
         let summary = read.summary.take();
         self.merge_state(read, peer.role, out);
-        if let Some(node) = new.filter(|node| self.member_list.is_member(node.identity())) {
-            self.send_to_servers(node, out);
+        if is_new && self.member_list.is_member(node.identity()) {
+            self.send_to_servers(&node, out);
             self.advance_queue(out);
         }
-        Ok(self.answer_comparison(summary, node.as_ref()))
+        Ok(self.answer_comparison(summary, &node))
     }
 
     /// Sends the record of a new member directly to the other servers. Gossip goes to random
@@ -242,27 +229,6 @@ impl GossipEngine {
         for addr in servers.filter(|addr| *addr != node.profile.addr) {
             self.send_records(addr, PacketKind::Plain, [node.clone()], out);
         }
-    }
-
-    /// Finds the record of the node that sent a full state. Earlier versions don't mark that
-    /// record, so the fallback is the record with the name in the certificate, or else the only
-    /// record of a non-member with the certificate's role. `None` if that fails, too.
-    fn sender_of<'a>(
-        &self,
-        entries: &'a [StateEntry],
-        peer: &PeerCredentials,
-    ) -> Option<&'a MemberRecord> {
-        let records = || entries.iter().map(|entry| &entry.record);
-        let marked = entries.iter().find(|entry| entry.is_sender).map(|entry| &entry.record);
-        let named = || records().find(|record| Some(true) == peer.names_node(&record.profile.name));
-        let only_new = || {
-            let is_new = |record: &&MemberRecord| {
-                record.profile.role == peer.role && !self.member_list.is_member(record.identity())
-            };
-            let mut new = records().filter(is_new);
-            new.next().filter(|_| new.next().is_none())
-        };
-        marked.or_else(named).or_else(only_new)
     }
 
     /// Returns the reason to reject a node; `None` if it can be admitted. Fails if this server

@@ -11,8 +11,6 @@
 //! short time. Other servers always get the list. Clients get lists at a limited rate, and none while
 //! nodes queue for their admission. A client without a list is admitted nevertheless and asks again later.
 //! While it lacks most members it only answers probes: its own would all go to the servers.
-//!
-//! Versions before 0.3 send their whole list without a digest, and answer with theirs.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -120,13 +118,12 @@ impl GossipEngine {
     }
 
     /// Returns the answer to an admission request, after its records were merged. `theirs` is the
-    /// summary in the request; `None` for a version before 0.3. `node` is the sender, if it is
-    /// known. The answer is the plain full state if `theirs` is `None`, or if neither list has more
-    /// than 64 members.
+    /// summary in the request, and `node` its sender. The answer is the plain full state if the request has no summary, or
+    /// if neither list has more than 64 members.
     pub(super) fn answer_comparison(
         &mut self,
         theirs: Option<ListSummary>,
-        node: Option<&MemberRecord>,
+        node: &MemberRecord,
     ) -> Bytes {
         let members =
             theirs.as_ref().map_or(0, |theirs| theirs.members).max(self.member_list.len());
@@ -137,9 +134,7 @@ impl GossipEngine {
         let mut summary = self.recent_summary();
         if summary.digest == theirs.digest {
             summary.list = None;
-        } else if node.is_some_and(|node| node.profile.role == NodeRole::Server)
-            || self.reserve_list(members)
-        {
+        } else if node.profile.role == NodeRole::Server || self.reserve_list(members) {
             summary.list.get_or_insert_with(|| deflate(&self.export()).into());
             if let Some((_, recent)) = &mut self.comparisons.summary {
                 recent.list.clone_from(&summary.list);
@@ -149,8 +144,7 @@ impl GossipEngine {
         }
 
         // The answer includes the server's record of the node, which the node may have to refute.
-        let known =
-            node.and_then(|node| self.member_list.get(&self.config.scope.key(&node.profile)));
+        let known = self.member_list.get(&self.config.scope.key(&node.profile));
         let entries: Vec<&MemberEntry> = self.member_list.servers().chain(known).collect();
         self.encode_state(Some(summary), &entries, Some(self.swim.me().addr))
     }

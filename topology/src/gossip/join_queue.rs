@@ -13,7 +13,7 @@
 //! ```
 //!
 //! So the pace is that of the servers. A client that gets no turn in the announced time asks again, because the
-//! packet may be lost or the server restarted. Versions before 0.3 do not wait.
+//! packet may be lost or the server restarted.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

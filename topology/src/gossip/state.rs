@@ -24,7 +24,7 @@ use super::{
 /// Version of the state format.
 pub(super) const VERSION: u8 = 1;
 
-/// Prefix of a rejection, which a server sends instead of its state. Earlier versions ignore it.
+/// Prefix of a rejection, which a server sends instead of its state.
 const REJECTION: &[u8] = b"\xffrejected:";
 
 /// Maximum length of a received reason for a rejection, in bytes. Longer reasons are truncated.
@@ -53,14 +53,13 @@ pub(crate) struct StateEntry {
     pub(crate) is_sender: bool,
 }
 
-/// The removal of a datacenter. Sent as an additional entry, which earlier versions skip.
+/// The removal of a datacenter. Sent as an additional entry.
 #[derive(Debug, Serialize, Deserialize)]
 struct RemovalEntry {
     removal: DatacenterRemoval,
 }
 
-/// The summary of the sender's member list. Sent as an additional entry, which earlier versions
-/// skip.
+/// The summary of the sender's member list. Sent as an additional entry.
 #[derive(Debug, Serialize, Deserialize)]
 struct SummaryEntry {
     summary: ListSummary,

@@ -11,8 +11,6 @@
 //! slowly and confirms nothing. The accuser also asks the suspect itself, which may not know the
 //! members that spread the suspicion. The paper waits for other accusers. Here the accuser asks,
 //! because foca does not say who suspects.
-//!
-//! Versions before 0.3 do not confirm; their own suspicions have a fixed timeout, as in small pools.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

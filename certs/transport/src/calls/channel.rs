@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! caller                                        peer
-//!   | -- hello ---------------------------------> |   a peer of an earlier version rejects the stream
+//!   | -- hello ---------------------------------> |
 //!   | <---------------------------------- hello - |
 //!   | -- request 1 -- request 2 ----------------> |
 //!   | <------------------- reply 2 -- reply 1 --- |   in any order; long ones in parts, or on another stream
@@ -120,15 +120,6 @@ struct Replies {
     count: Arc<AtomicU64>,
 }
 
-/// Why a channel could not be opened, or why an open channel has ended.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum OpenError {
-    #[error("the peer does not support channels")]
-    Unsupported,
-    #[error(transparent)]
-    Failed(#[from] io::Error),
-}
-
 impl CallChannels {
     /// Returns one of the open channels, round robin; `None` if none is open, or if the request is
     /// too long for a channel. The request then needs a stream of its own.
@@ -158,7 +149,7 @@ impl CallChannels {
         &self,
         repetitions: &Arc<Repetitions>,
         streams: Vec<(S, Option<quinn::StreamId>)>,
-    ) -> OpenError {
+    ) -> io::Error {
         let mut drivers = JoinSet::new();
         let mut channels = Vec::new();
         for (stream, id) in streams {
@@ -174,8 +165,8 @@ impl CallChannels {
         self.open.store(Arc::new(channels));
 
         match drivers.join_next().await {
-            Some(Ok(error)) => OpenError::Failed(error),
-            _ => OpenError::Failed(io::ErrorKind::Interrupted.into()),
+            Some(Ok(error)) => error,
+            _ => io::ErrorKind::Interrupted.into(),
         }
     }
 
@@ -193,16 +184,16 @@ impl CallChannels {
 }
 
 /// Exchanges the hellos that open a channel. `me` is the random number that this node chose at its
-/// start. Fails with `Unsupported` if the peer responds with anything but a hello.
+/// start. Fails if the peer responds with anything but a hello.
 pub(super) async fn greet(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     me: u64,
-) -> Result<(), OpenError> {
+) -> io::Result<()> {
     stream.write_all(&encode_hello(me)).await?;
     stream.flush().await?;
     let mut hello = [0; HELLO_LEN];
     stream.read_exact(&mut hello).await?;
-    decode_hello(&hello).map(|_| ()).ok_or(OpenError::Unsupported)
+    decode_hello(&hello).map(|_| ()).ok_or(io::ErrorKind::InvalidData.into())
 }
 
 impl CallChannel {
@@ -323,9 +314,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn peers_of_earlier_versions_have_no_channels() {
+    async fn a_channel_only_opens_with_a_hello() {
         let (mut stream, mut peer) = tokio::io::duplex(100);
         peer.write_all(b"\x00\x01unsupported request version 2").await.unwrap();
-        assert!(matches!(greet(&mut stream, 7).await, Err(OpenError::Unsupported)));
+        assert_eq!(greet(&mut stream, 7).await.unwrap_err().kind(), io::ErrorKind::InvalidData);
     }
 }

@@ -13,11 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use topology::NodeRole;
 use tracing::debug;
 
-use super::{
-    channel::{OpenError, greet},
-    link::LinkConnection,
-    tcp,
-};
+use super::{channel::greet, link::LinkConnection, tcp};
 use crate::{
     config::NetworkProfile,
     connections::{local_node::LocalNode, settings::LinkTimeouts},
@@ -67,7 +63,7 @@ pub(super) fn start(node: &Arc<LocalNode>, connection: &Arc<LinkConnection>) {
 }
 
 /// Keeps channels open, over TCP if possible and otherwise over QUIC, and reopens them when they
-/// end. Only returns if the peer does not support channels.
+/// end.
 async fn maintain(node: &Arc<LocalNode>, connection: &Arc<LinkConnection>) {
     let mut tcp_failures = 0;
     loop {
@@ -94,16 +90,13 @@ async fn maintain(node: &Arc<LocalNode>, connection: &Arc<LinkConnection>) {
 
         connection.channels.clear();
         debug!(peer = %connection.peer, reason = %ended, "call channel ended");
-        if matches!(ended, OpenError::Unsupported) {
-            return;
-        }
         sleep(REOPEN_DELAY).await;
     }
 }
 
 /// Opens [`QUIC_CHANNELS`] channels on streams of the connection, and runs them until one ends.
 /// Returns why it ended, or why one could not be opened.
-async fn run_quic(node: &LocalNode, connection: &Arc<LinkConnection>) -> OpenError {
+async fn run_quic(node: &LocalNode, connection: &Arc<LinkConnection>) -> io::Error {
     let within = LinkTimeouts::new(node.config.profile).late_handshake;
     let mut streams = Vec::new();
     for _ in 0..QUIC_CHANNELS {
@@ -116,7 +109,7 @@ async fn run_quic(node: &LocalNode, connection: &Arc<LinkConnection>) -> OpenErr
         match timeout(within, opened).await {
             Ok(Ok(stream)) => streams.push(stream),
             Ok(Err(error)) => return error,
-            Err(_) => return OpenError::Failed(io::ErrorKind::TimedOut.into()),
+            Err(_) => return io::ErrorKind::TimedOut.into(),
         }
     }
 

@@ -8,7 +8,7 @@
 //! unidirectional stream:  stream u64 of the channel | id u32 of the call | status u16 | body ... FIN
 //! ```
 //!
-//! Versions before 0.4 permit no such streams, and get their replies on the channel.
+//! A peer that permits no such streams gets its replies on the channel.
 
 use std::{
     pin::pin,

@@ -8,8 +8,7 @@
 //! A lost packet would double the time of a call, and a long reply delays all that follow it on its
 //! stream. For a while after either has happened, each short frame of a channel (a stream that many
 //! calls share) is therefore repeated in a datagram. The receiver uses the one that arrives first,
-//! so a request still runs once. Heartbeats are not repeated: they measure the loss. Versions
-//! before 0.3 ignore the copies.
+//! so a request still runs once. Heartbeats are not repeated: they measure the loss.
 
 use std::{
     collections::BTreeMap,

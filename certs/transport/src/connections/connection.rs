@@ -39,7 +39,7 @@ pub(crate) struct PeerConnection {
     pub(crate) instance: SetOnce<u64>,
     pub(crate) heartbeat: Mutex<HeartbeatMonitor>,
     pub(crate) heartbeat_rate: watch::Sender<HeartbeatRate>,
-    /// Whether both sides have agreed to [`HeartbeatRate::Rare`]. Versions before 0.3 never agree.
+    /// Whether both sides have agreed to [`HeartbeatRate::Rare`].
     pub(crate) permits_rare_pings: AtomicBool,
     /// The payload that this node last sent in a pong or a [`Datagram::Rare`]. If the current
     /// payload differs, this node must send it to a peer that pings rarely.

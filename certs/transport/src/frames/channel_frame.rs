@@ -11,7 +11,6 @@
 //! length does not include itself and the ID. A reply is complete when `more` is 0; if it has no
 //! status, the deadline has passed at the peer. An empty part with `more` = 1 says that the peer is
 //! still working on the request; with `more` = 2, that it waits for a transfer that advances.
-//! Versions before 0.4 treat 2 like 1.
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! Prints ACL records in Consul's formats.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
+use data_encoding::HEXLOWER;
 use host::log::escape::escape;
 use serde_json::{Map, Value};
 
@@ -147,7 +148,7 @@ fn go_time(text: &str) -> String {
 
 fn hexadecimal(base64: &str) -> String {
     match STANDARD.decode(base64) {
-        Ok(bytes) => bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
+        Ok(bytes) => HEXLOWER.encode(&bytes),
         Err(_) => base64.to_owned(),
     }
 }

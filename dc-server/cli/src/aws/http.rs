@@ -18,7 +18,7 @@ use rand::{TryRng, rngs::SysRng};
 use serde_json::Value;
 use tokio::{
     net::TcpStream,
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{sleep, timeout},
 };
 
 use super::{AwsEnvironment, xml::Element};
@@ -150,8 +150,7 @@ impl AwsRequest {
         let traffic = if self.uses_tls() { Traffic::Tunnelled } else { Traffic::PlainHttp };
         let destination = Destination { traffic, host: self.host(), port };
         let direct = TcpStream::connect((destination.host, port));
-        let deadline = Instant::now() + CONNECT_TIMEOUT;
-        let routed = timeout_at(deadline, proxies.connect(destination, direct, deadline)).await;
+        let routed = timeout(CONNECT_TIMEOUT, proxies.connect(destination, direct)).await;
         routed
             .map_err(|_| anyhow!("no connection in {CONNECT_TIMEOUT:?}"))?
             .map_err(anyhow::Error::msg)

@@ -1,6 +1,7 @@
 //! Signs requests with AWS Signature Version 4, in the header `Authorization`.
 
 use aws_lc_rs::{digest, hmac};
+use data_encoding::HEXLOWER;
 use time::OffsetDateTime;
 
 use super::{credentials::Credentials, http::AwsRequest};
@@ -31,7 +32,7 @@ pub(super) fn sign(
     let key = scope
         .split('/')
         .fold(format!("AWS4{}", credentials.secret).into_bytes(), |key, part| mac(&key, part));
-    let signature = hex(&mac(&key, &text));
+    let signature = HEXLOWER.encode(&mac(&key, &text));
     let id = &credentials.id;
     headers.push((
         "authorization",
@@ -47,9 +48,5 @@ fn mac(key: &[u8], text: &str) -> Vec<u8> {
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    hex(digest::digest(&digest::SHA256, bytes).as_ref())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(digest::digest(&digest::SHA256, bytes).as_ref())
 }

@@ -3,7 +3,7 @@
 //! Compatible storage uses other namespaces than Amazon, or none, sends further elements and leaves
 //! some out. So namespaces do not matter here, and the caller asks for the elements that it needs.
 
-use xmlparser::{ElementEnd, Token, Tokenizer};
+use quick_xml::{Reader, escape::unescape, events::Event};
 
 /// Maximum nesting of elements. Documents of EC2 have eleven levels.
 const DEPTH_MAX: usize = 16;
@@ -19,20 +19,32 @@ pub(crate) struct Element {
 impl Element {
     /// Returns the root of a document; `None` if it is not complete XML.
     pub(crate) fn parse(document: &str) -> Option<Self> {
+        let mut reader = Reader::from_str(document);
+        reader.config_mut().allow_dangling_amp = true;
+        reader.config_mut().expand_empty_elements = true;
         // The first one contains the root.
         let mut open = vec![Self::default()];
-        for token in Tokenizer::from(document) {
-            match token.ok()? {
-                Token::ElementStart { local, .. } if open.len() <= DEPTH_MAX => {
-                    open.push(Self { name: local.as_str().to_owned(), ..Self::default() });
+        loop {
+            match reader.read_event().ok()? {
+                Event::Start(_) if open.len() > DEPTH_MAX => return None,
+                Event::Start(start) => {
+                    open.push(Self {
+                        name: start.local_name().as_ref().to_owned(),
+                        ..Self::default()
+                    });
                 }
-                Token::ElementStart { .. } => return None,
-                Token::Text { text } => open.last_mut()?.text.push_str(&unescape(text.as_str())),
-                Token::Cdata { text, .. } => open.last_mut()?.text.push_str(text.as_str()),
-                Token::ElementEnd { end: ElementEnd::Close(..) | ElementEnd::Empty, .. } => {
+                Event::Text(text) => open.last_mut()?.text.push_str(&text),
+                Event::CData(text) => open.last_mut()?.text.push_str(&text),
+                Event::GeneralRef(name) => {
+                    // Some servers send entities that XML does not define.
+                    let entity = format!("&{};", &*name);
+                    open.last_mut()?.text.push_str(unescape(&entity).as_deref().unwrap_or(&entity));
+                }
+                Event::End(_) => {
                     let closed = open.pop()?;
                     open.last_mut()?.children.push(closed);
                 }
+                Event::Eof => break,
                 _ => {}
             }
         }
@@ -56,44 +68,6 @@ impl Element {
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.children(name).map(|child| child.text.as_str()).find(|text| !text.is_empty())
     }
-}
-
-/// Replaces the predefined entities and character references.
-fn unescape(text: &str) -> String {
-    let mut parts = text.split('&');
-    let mut unescaped = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let reference = part.split_once(';');
-        match reference.and_then(|(name, rest)| Some((character(name)?, rest))) {
-            Some((character, rest)) => {
-                unescaped.push(character);
-                unescaped.push_str(rest);
-            }
-            None => {
-                unescaped.push('&');
-                unescaped.push_str(part);
-            }
-        }
-    }
-    unescaped
-}
-
-fn character(name: &str) -> Option<char> {
-    Some(match name {
-        "amp" => '&',
-        "lt" => '<',
-        "gt" => '>',
-        "quot" => '"',
-        "apos" => '\'',
-        _ => {
-            let number = name.strip_prefix('#')?;
-            let code = match number.strip_prefix('x') {
-                Some(digits) => u32::from_str_radix(digits, 16),
-                None => number.parse(),
-            };
-            char::from_u32(code.ok()?)?
-        }
-    })
 }
 
 #[cfg(test)]

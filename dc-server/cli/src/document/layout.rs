@@ -14,8 +14,9 @@ use std::ops::Range;
 
 use answers::status::Health;
 use host::log::escape::escape;
+use textwrap::core::display_width;
 
-use crate::terminal::{Style, Terminal, wrap};
+use crate::terminal::{Style, Terminal, wrap_options};
 
 const GAP: &str = "  ";
 
@@ -39,12 +40,13 @@ struct Band {
 pub(super) fn aligned(rows: &[Vec<String>]) -> String {
     let rows = escaped(rows);
     let widths = column_widths(&rows, |cell| {
-        let len = cell.chars().count();
+        let len = display_width(cell);
         if len <= ALIGNED_LEN_MAX { len } else { 0 }
     });
 
     let lines = rows.iter().map(|row| {
-        let cells = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
+        let cells =
+            row.iter().zip(&widths).map(|(cell, width)| cell.clone() + &padding(cell, *width));
         Vec::from_iter(cells).join(GAP).trim_end().to_owned()
     });
     Vec::from_iter(lines).join("\n")
@@ -56,6 +58,10 @@ pub(super) fn fitted(rows: &[Vec<String>], terminal: Terminal) -> String {
     let lines =
         rows.iter().flat_map(|row| bands.iter().flat_map(move |band| band.lines(row, terminal)));
     Vec::from_iter(lines).join("\n")
+}
+
+fn padding(text: &str, width: usize) -> String {
+    " ".repeat(width.saturating_sub(display_width(text)))
 }
 
 fn escaped(rows: &[Vec<String>]) -> Vec<Vec<String>> {
@@ -74,10 +80,10 @@ fn column_widths(rows: &[Vec<String>], measure: impl Fn(&str) -> usize) -> Vec<u
 
 /// Puts as many columns into each line as fit at their smallest width, and then shares out the rest of the line.
 fn bands(rows: &[Vec<String>], line_width: usize) -> Vec<Band> {
-    let full = column_widths(rows, |cell| cell.chars().count());
+    let full = column_widths(rows, display_width);
     let smallest = column_widths(rows, |cell| {
-        let longest_word = cell.split(' ').map(|word| word.chars().count()).max().unwrap_or(0);
-        longest_word.clamp(WRAPPED_WIDTH_MIN, ALIGNED_LEN_MAX).min(cell.chars().count())
+        let longest_word = cell.split(' ').map(display_width).max().unwrap_or(0);
+        longest_word.clamp(WRAPPED_WIDTH_MIN, ALIGNED_LEN_MAX).min(display_width(cell))
     });
 
     let mut bands: Vec<Band> = Vec::new();
@@ -115,39 +121,23 @@ impl Band {
     /// Returns no line if the cells of the row are empty in these columns.
     fn lines(&self, row: &[String], terminal: Terminal) -> Vec<String> {
         let cells = self.columns.clone().map(|column| row.get(column).map_or("", String::as_str));
-        let cells = cells
-            .zip(&self.widths)
-            .map(|(cell, width)| (cell_lines(cell, *width), state_style(cell), *width));
+        let cells = cells.zip(&self.widths).map(|(cell, width)| {
+            (textwrap::wrap(cell, wrap_options(*width)), state_style(cell), *width)
+        });
         let cells = Vec::from_iter(cells);
         let height = cells.iter().map(|(lines, ..)| lines.len()).max().unwrap_or(0);
 
         let line = |number: usize| {
             let parts = cells.iter().map(|(lines, style, width)| {
-                let text = lines.get(number).map_or("", String::as_str);
-                let padding = " ".repeat(width.saturating_sub(text.chars().count()));
-                match style {
-                    Some(style) => terminal.paint(*style, text) + &padding,
-                    None => format!("{text}{padding}"),
-                }
+                let text = lines.get(number).map_or("", |line| &**line);
+                let painted =
+                    style.map_or_else(|| text.to_owned(), |style| terminal.paint(style, text));
+                painted + &padding(text, *width)
             });
             format!("{}{}", self.indent, Vec::from_iter(parts).join(GAP)).trim_end().to_owned()
         };
         (0..height).map(line).filter(|line| !line.is_empty()).collect()
     }
-}
-
-/// Wraps a cell between words, and splits the words that are longer than the column.
-fn cell_lines(cell: &str, width: usize) -> Vec<String> {
-    if cell.chars().count() <= width {
-        return vec![cell.to_owned()];
-    }
-
-    let mut lines = Vec::new();
-    for line in wrap(cell, width) {
-        let letters = Vec::from_iter(line.chars());
-        lines.extend(letters.chunks(width.max(1)).map(|piece| piece.iter().collect::<String>()));
-    }
-    lines
 }
 
 /// Returns the colour of a cell that is a state, alone or with details, as in `slow 80.1ms` or `unavailable: ...`.
@@ -201,6 +191,13 @@ mod tests {
     #[test]
     fn a_table_that_fits_looks_as_in_a_pipe() {
         assert_eq!(fitted(&datacenters(), plain(80)), aligned(&datacenters()));
+    }
+
+    #[test]
+    fn wide_characters_take_two_columns() {
+        let table = rows(&[&["订单", "a"], &["web", "b"]]);
+        assert_eq!(aligned(&table), "订单  a\nweb   b");
+        assert_eq!(fitted(&table, plain(80)), aligned(&table));
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub(super) fn print_all(call: &mut Invocation<'_>, client: &mut ApiClient) -> an
     Ok(())
 }
 
-/// Returns no rates if they cannot be read: agents of earlier versions have none.
+/// Returns no rates if they cannot be read.
 pub(super) fn available(call: &Invocation<'_>, client: &mut ApiClient) -> ErrorRates {
     let has_leader =
         client.get("/v1/status/leader", &[]).read_json::<String>("").is_ok_and(|it| !it.is_empty());

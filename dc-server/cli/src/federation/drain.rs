@@ -144,7 +144,6 @@ impl Goal {
     }
 }
 
-/// Servers of earlier versions do not report callers.
 fn caller_verdict(drain: &DrainStatus) -> CallerVerdict {
     drain.callers.as_ref().map_or(CallerVerdict::Unknown, CallerList::verdict)
 }

@@ -1,13 +1,13 @@
-//! How long the session of a lock certainly exists. The servers end it after twice its TTL, but those of
-//! earlier versions one second after its TTL.
+//! How long the session of a lock certainly exists. The servers end it after twice its TTL, but Consul's API
+//! only promises one TTL.
 //!
 //! ```text
 //! 0 s       renewal sent
 //! 3 s       next renewal is due
 //! 9 s       no renewal has succeeded: SIGTERM
 //! 14 s      SIGKILL
-//! 15 s      TTL: from now on, servers of earlier versions may give the lock to somebody else
-//! 30 s      all servers may do so
+//! 15 s      TTL: the end of that promise
+//! 30 s      the servers may give the lock to somebody else
 //! ```
 
 use std::time::Duration;

@@ -20,10 +20,10 @@ use super::save::open_error;
 const CHUNK_LEN: usize = 256 * 1024;
 
 /// The content of a file.
-pub(super) type Content = Box<dyn Read + Send>;
+type Content = Box<dyn Read + Send>;
 
 /// Returns the content of a file, decompressed if it is a compressed snapshot of Causeway.
-pub(super) fn content(mut file: File, path: &Path) -> anyhow::Result<Content> {
+fn content(mut file: File, path: &Path) -> anyhow::Result<Content> {
     let start = read_start(&mut file, path)?;
     let is_gzipped = gzip::is_gzipped(&start);
     let whole = Cursor::new(start).chain(file);

@@ -17,11 +17,7 @@ use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 
-use super::{
-    consul,
-    reader::{self, Content, SnapshotReader},
-    save::open_error,
-};
+use super::{consul, reader::SnapshotReader, save::open_error};
 use crate::{ArgumentCount, CliCommand, Invocation, response::ReadResponse};
 
 /// Time for everything but the transfer.
@@ -65,15 +61,13 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let path = call.working_dir.join(PathBuf::from(call.required_argument("FILE")?));
     let len = verify(&path)?;
     let file = File::open(&path).map_err(|error| open_error(&path, &error))?;
-    // Servers before version 0.4 take every compressed file for a snapshot of Consul.
-    let content = reader::content(file, &path)?;
 
     let is_dry_run = call.args.is_set("dry-run");
     let route = if is_dry_run { "/v1/snapshot/dry-run" } else { "/v1/snapshot" };
     let query = call.args.parameters(&["from-datacenter", "global-records"]);
     let (runtime, mut agent) = call.client()?.into_parts();
     let timeout = RESPONSE_TIMEOUT + Duration::from_secs(len / THROUGHPUT_MIN);
-    let restored = runtime.block_on(agent.upload(route, &query, body(content), timeout));
+    let restored = runtime.block_on(agent.upload(route, &query, body(file), timeout));
     let answer = restored.read_body("Error restoring snapshot")?;
 
     call.print(if is_dry_run {
@@ -166,7 +160,7 @@ fn describe(report: &ConversionReport) -> String {
 }
 
 /// Returns a body that is read from a file while it is sent.
-fn body(file: Content) -> RequestBody {
+fn body(file: File) -> RequestBody {
     let chunks = stream::try_unfold(file, |mut file| async move {
         let mut chunk = vec![0; CHUNK_LEN];
         let len = file.read(&mut chunk)?;

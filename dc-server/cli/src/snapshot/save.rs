@@ -51,7 +51,6 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
     flags: flags! {
         "format=format" =>
             "Format of the snapshot: causeway or consul. The default is causeway.",
-        "uncompressed" => "Do not compress the file, so that version 0.3 and earlier can read it.",
         "append-filename=list" =>
             "Details to add to the file name before its extension: version, dc, node and status (leader or follower) of the agent, separated by commas.",
     },
@@ -65,31 +64,24 @@ const SKIPPED_NAMES: &str = "x-causeway-skipped-names";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SnapshotFormat {
     Causeway,
-    /// Causeway's format without gzip, which version 0.3 and earlier read.
-    Uncompressed,
     /// For Consul 1.8 and later versions.
     Consul,
 }
 
 impl SnapshotFormat {
     pub(crate) fn from_flags(args: &ParsedArgs) -> anyhow::Result<Self> {
-        match (args.value("format"), args.is_set("uncompressed")) {
-            (None | Some("causeway"), false) => Ok(Self::Causeway),
-            (None | Some("causeway"), true) => Ok(Self::Uncompressed),
-            (Some("consul"), false) => Ok(Self::Consul),
-            (Some("consul"), true) => {
-                bail!("Consul only restores compressed snapshots: remove -uncompressed")
-            }
-            (Some(other), _) => bail!("invalid -format {other:?}: use causeway or consul"),
+        match args.value("format") {
+            None | Some("causeway") => Ok(Self::Causeway),
+            Some("consul") => Ok(Self::Consul),
+            Some(other) => bail!("invalid -format {other:?}: use causeway or consul"),
         }
     }
 }
 
 /// Verifies a snapshot while it is received, and turns it into the content of its file.
 enum SnapshotFilter {
-    /// The agent sends the plain format, which the commands of all versions can verify.
+    /// The agent sends it without compression.
     Causeway(Box<FrameReader>, GzEncoder<Vec<u8>>),
-    Uncompressed(Box<FrameReader>),
     /// The format of Consul is compressed already.
     Consul(GzDecoder<Sink>),
 }
@@ -100,7 +92,6 @@ impl SnapshotFilter {
             SnapshotFormat::Causeway => {
                 Self::Causeway(Box::default(), GzEncoder::new(Vec::new(), COMPRESSION))
             }
-            SnapshotFormat::Uncompressed => Self::Uncompressed(Box::default()),
             SnapshotFormat::Consul => Self::Consul(GzDecoder::new(io::sink())),
         }
     }
@@ -113,11 +104,6 @@ impl SnapshotFilter {
                 while frames.next_frame()?.is_some() {}
                 encoder.write_all(&data)?;
                 Ok(std::mem::take(encoder.get_mut()).into())
-            }
-            Self::Uncompressed(frames) => {
-                frames.feed(&data);
-                while frames.next_frame()?.is_some() {}
-                Ok(data)
             }
             Self::Consul(decoder) => {
                 decoder.write_all(&data)?;
@@ -132,10 +118,6 @@ impl SnapshotFilter {
             Self::Causeway(frames, encoder) => {
                 frames.finish()?;
                 Ok(encoder.finish()?.into())
-            }
-            Self::Uncompressed(frames) => {
-                frames.finish()?;
-                Ok(Bytes::new())
             }
             Self::Consul(decoder) => {
                 decoder.finish()?;
@@ -214,7 +196,7 @@ pub(crate) async fn to_file(
     });
     let saved = saved.await?;
     match (file.stored().with_context(|| failure("write", path))?, format) {
-        (Some(stored), SnapshotFormat::Causeway | SnapshotFormat::Uncompressed) => {
+        (Some(stored), SnapshotFormat::Causeway) => {
             let mut stored = SnapshotReader::new(stored, path)?;
             while stored.next_frame()?.is_some() {}
         }
@@ -234,7 +216,7 @@ pub(crate) async fn receive(
     mut write: impl FnMut(Bytes) -> anyhow::Result<()>,
 ) -> anyhow::Result<SavedSnapshot> {
     let (query, timeout): (&[_], _) = match format {
-        SnapshotFormat::Causeway | SnapshotFormat::Uncompressed => (&[], STALL_TIMEOUT),
+        SnapshotFormat::Causeway => (&[], STALL_TIMEOUT),
         SnapshotFormat::Consul => (&[("format", "consul")], CONVERSION_TIMEOUT),
     };
     let mut response = agent.open(ApiRequest::get("/v1/snapshot", query), timeout).await?;

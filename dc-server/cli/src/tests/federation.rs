@@ -409,12 +409,12 @@ fn promotion_names_the_new_primary_and_what_is_left_to_do() {
 fn failed_check_does_not_prevent_a_promotion() {
     assert_exchange(
         &["federation", "promote", "dc2"],
-        &[(405, "method GET not allowed"), (200, "true")],
+        &[(500, "No cluster leader"), (200, "true")],
         "",
         expect![[r#"
             > GET /v1/federation/promote/dc2
             > PUT /v1/federation/promote/dc2
-            Could not check what does not move to dc2: the agent runs a version before 0.4.0. Servers of these versions issue global tokens for logins only in the primary datacenter
+            Could not check what does not move to dc2: Unexpected response code: 500 (No cluster leader)
 
             dc2 is now the primary datacenter for configuration entries and ACLs.
             Running servers follow it. Set primary_datacenter = "dc2" in the configuration of new servers.

@@ -45,6 +45,7 @@ pub(super) fn text(layout: &FederationLayout, settings: ProjectSettings<'_>) -> 
          image: ${{{IMAGE}:-{image}}}\n  \
          pull_policy: never\n  \
          command: [\"agent\", \"-config-file\", \"/config/config.json\"]\n  \
+         environment: {{ NO_PROXY: \"*\" }}\n  \
          restart: unless-stopped\n  \
          stop_grace_period: 20s\n  \
          read_only: true\n  \

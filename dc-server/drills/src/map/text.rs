@@ -3,6 +3,7 @@
 
 use std::{fmt::Write, iter};
 
+use textwrap::{Options, WordSplitter};
 use topology::{
     link::LinkQuality,
     name::Datacenter,
@@ -144,21 +145,8 @@ fn names(datacenters: &[Datacenter]) -> String {
 
 /// Wraps a text behind a label.
 fn wrapped(head: &str, text: &str) -> String {
-    let indent = head.chars().count();
-    let mut out = head.to_owned();
-    let mut column = indent;
-    for word in text.split(' ') {
-        let len = word.chars().count();
-        if column > indent && column + 1 + len > COLUMNS {
-            let _ = write!(out, "\n{:indent$}", "");
-            column = indent;
-        }
-        if column > indent {
-            out.push(' ');
-            column += 1;
-        }
-        out += word;
-        column += len;
-    }
-    out + "\n"
+    let indent = " ".repeat(head.chars().count());
+    let options =
+        Options::new(COLUMNS).word_splitter(WordSplitter::NoHyphenation).break_words(false);
+    textwrap::fill(text, options.initial_indent(head).subsequent_indent(&indent)) + "\n"
 }

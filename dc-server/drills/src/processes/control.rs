@@ -12,6 +12,7 @@ use std::{
 
 use answers::drain::DrainAnswer;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use procfs_core::{FromRead, process::Status};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 use topology::Datacenter;
@@ -316,9 +317,7 @@ fn take_running<'a>(
 }
 
 fn read_usage(id: u32) -> Option<ResourceUsage> {
-    let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: u64 = resident.split_whitespace().next()?.parse().ok()?;
+    let kib = Status::from_file(format!("/proc/{id}/status")).ok()?.vmrss?;
     let descriptors = fs::read_dir(format!("/proc/{id}/fd")).ok()?.count();
     Some(ResourceUsage { resident_bytes: kib * 1024, descriptors })
 }

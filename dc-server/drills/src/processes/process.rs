@@ -18,6 +18,10 @@ use std::{
 
 use host::programs;
 use parking_lot::Mutex;
+use procfs_core::{
+    FromRead,
+    process::{LimitValue, Limits},
+};
 use rustix::process::{
     PTracer, Pid, Resource, Rlimit, Signal, getppid, getrlimit, kill_process, prlimit,
     set_parent_process_death_signal, set_ptracer,
@@ -194,7 +198,10 @@ impl ChildProcess {
 
     async fn limit_descriptors(&self, limit: impl Fn(u64) -> u64) -> io::Result<()> {
         let Some(id) = self.id().await else { return Ok(()) };
-        let maximum = descriptors_max(&fs::read_to_string(format!("/proc/{id}/limits"))?)?;
+        let limits = Limits::from_file(format!("/proc/{id}/limits")).map_err(io::Error::other)?;
+        let LimitValue::Value(maximum) = limits.max_open_files.hard_limit else {
+            return Err(io::Error::other("the process has no limit of open files"));
+        };
         let limit = Rlimit { current: Some(limit(maximum)), maximum: Some(maximum) };
         Ok(prlimit(pid(id), Resource::Nofile, limit).map(drop)?)
     }
@@ -231,13 +238,6 @@ impl ChildProcess {
 
 fn pid(id: u32) -> Option<Pid> {
     Pid::from_raw(id.cast_signed())
-}
-
-/// Reads the hard limit of open files from `/proc/PID/limits`.
-fn descriptors_max(limits: &str) -> io::Result<u64> {
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"));
-    let maximum = line.and_then(|line| line.split_whitespace().nth(1)?.parse().ok());
-    maximum.ok_or_else(|| io::Error::other("no limit of open files in /proc/PID/limits"))
 }
 
 /// Returns the last lines of a log.

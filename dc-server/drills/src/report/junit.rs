@@ -5,6 +5,7 @@
 
 use std::fmt::Write;
 
+use quick_xml::escape::escape;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339, macros::format_description};
 
 use crate::report::{DrillReport, FaultSpan, LimitResult, Verdict};
@@ -99,21 +100,10 @@ fn timestamp(rfc3339: &str) -> String {
 
 /// Escapes text for elements and attributes, and replaces characters that XML does not allow.
 fn escaped(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '&' => out.push_str("&amp;"),
-            '<' => out.push_str("&lt;"),
-            '>' => out.push_str("&gt;"),
-            '"' => out.push_str("&quot;"),
-            '\n' => out.push_str("&#10;"),
-            '\t' => out.push_str("&#9;"),
-            '\u{fffe}' | '\u{ffff}' => out.push(char::REPLACEMENT_CHARACTER),
-            c if c.is_ascii_control() => out.push(char::REPLACEMENT_CHARACTER),
-            c => out.push(c),
-        }
-    }
-    out
+    let is_forbidden =
+        |c: char| c.is_ascii_control() && !"\n\t".contains(c) || "\u{fffe}\u{ffff}".contains(c);
+    // In an attribute, parsers would read a line break as a space.
+    escape(text.replace(is_forbidden, "\u{fffd}")).replace('\n', "&#10;")
 }
 
 #[cfg(test)]

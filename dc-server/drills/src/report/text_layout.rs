@@ -1,5 +1,9 @@
 //! Text in lines of a maximum width. Long cells are wrapped within their column.
 
+use std::borrow::Cow;
+
+use textwrap::{Options, WordSplitter, core::display_width};
+
 use crate::report::text::TextFormat;
 
 const CELL_GAP: usize = 2;
@@ -107,7 +111,7 @@ impl TextPage {
             self.text.push_str("  ");
             self.write_styled(*style, text);
             if i + 1 < filled {
-                let spaces = width.saturating_sub(text.chars().count());
+                let spaces = width.saturating_sub(display_width(text));
                 self.text.extend(std::iter::repeat_n(' ', spaces));
             }
         }
@@ -127,28 +131,11 @@ impl TextPage {
 /// Wraps text between words, and splits words longer than a line. Leading blanks are kept. Control
 /// characters are removed, because some text comes from other programs.
 fn wrap(text: &str, width: usize) -> Vec<String> {
-    let text = text.trim_end();
-    let indent = text.len() - text.trim_start_matches(' ').len();
-    let mut lines = vec![" ".repeat(indent.min(width))];
-    let mut used = indent.min(width);
-    let mut started = false;
-    for word in text.split_whitespace() {
-        let word: Vec<char> = word.chars().filter(|c| !c.is_control()).collect();
-        for (i, piece) in word.chunks(width.max(1)).enumerate() {
-            let space = usize::from(started && i == 0);
-            if started && (i > 0 || used + space + piece.len() > width) {
-                lines.push(String::new());
-                used = 0;
-            } else if space > 0 {
-                lines.iter_mut().last().into_iter().for_each(|line| line.push(' '));
-                used += 1;
-            }
-            lines.iter_mut().last().into_iter().for_each(|line| line.extend(piece));
-            used += piece.len();
-            started = true;
-        }
-    }
-    lines
+    let text = text
+        .replace(|c: char| c.is_control() && c.is_whitespace(), " ")
+        .replace(char::is_control, "");
+    let options = Options::new(width).word_splitter(WordSplitter::NoHyphenation);
+    textwrap::wrap(&text, options).into_iter().map(Cow::into_owned).collect()
 }
 
 #[cfg(test)]

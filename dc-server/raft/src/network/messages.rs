@@ -9,11 +9,6 @@ use crate::protocol::{LogId, TypeConfig, Vote};
 pub(crate) struct VoteMessage {
     vote: Vote,
     last_log_id: Option<LogId>,
-    /// Whether a leader has asked the candidate to take over. It is sent to every server, but only
-    /// versions before 0.3.0 use it. This version ignores it: it does not name that leader, so it
-    /// would end the lease of any leader.
-    #[serde(default)]
-    leadership_transfer: bool,
     /// The vote of the leader that has asked the candidate to take over; `None` in a normal
     /// election.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -31,14 +26,13 @@ pub(crate) enum AppendResponse {
 impl From<VoteRequest<TypeConfig>> for VoteMessage {
     fn from(request: VoteRequest<TypeConfig>) -> Self {
         let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
-        let leadership_transfer = leadership_transfer_from.is_some();
-        Self { vote, last_log_id, leadership_transfer, leadership_transfer_from }
+        Self { vote, last_log_id, leadership_transfer_from }
     }
 }
 
 impl From<VoteMessage> for VoteRequest<TypeConfig> {
     fn from(message: VoteMessage) -> Self {
-        let VoteMessage { vote, last_log_id, leadership_transfer_from, .. } = message;
+        let VoteMessage { vote, last_log_id, leadership_transfer_from } = message;
         Self { vote, last_log_id, leadership_transfer_from }
     }
 }

@@ -138,7 +138,7 @@ async fn encoding_of_votes_is_stable() {
     let (kind, bytes) =
         sent(async |connection| drop(connection.vote(request(), option()).await)).await;
     assert_eq!(kind, 17);
-    expect![[r#"\x83\xa4vote\x82\xa9leader_id\x82\xa4term\x04\xa7node_id\x08\xa9committed\xc2\xablast_log_id\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa5index\x05\xb3leadership_transfer\xc2\x01"#]].assert_eq(&text(&bytes));
+    expect![[r#"\x82\xa4vote\x82\xa9leader_id\x82\xa4term\x04\xa7node_id\x08\xa9committed\xc2\xablast_log_id\x82\xa9leader_id\x82\xa4term\x03\xa7node_id\x07\xa5index\x05\x01"#]].assert_eq(&text(&bytes));
     let (kind, pre_vote) =
         sent(async |connection| drop(connection.pre_vote(request(), option()).await)).await;
     assert_eq!((kind, pre_vote), (18, bytes.clone()));
@@ -157,17 +157,12 @@ async fn encoding_of_votes_is_stable() {
 }
 
 #[tokio::test]
-async fn a_vote_after_a_transfer_has_the_fields_of_all_versions() {
-    #[derive(Deserialize)]
-    struct Earlier {
-        leadership_transfer: bool,
-    }
+async fn a_vote_after_a_transfer_names_the_former_leader() {
     let leadership_transfer_from = Some(Vote::new_committed(3, 7));
     let request =
         VoteRequest { vote: Vote::new(4, 8), last_log_id: None, leadership_transfer_from };
     let (_, bytes) =
         sent(async |connection| drop(connection.vote(request.clone(), option()).await)).await;
-    assert!(msgpack::decode::<Earlier>(&bytes).unwrap().leadership_transfer);
     assert_eq!(VoteRequest::from(msgpack::decode::<VoteMessage>(&bytes).unwrap()), request);
 }
 

@@ -1,20 +1,13 @@
 //! A Raft cluster in one process.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    net::SocketAddr,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use api::rpc::SendFuture;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use primitives::msgpack;
 use simulated_network::{Link, Links};
-use state::{
-    ApplyResult, LogCommand, ReplicatedState, command::support::CommandGroup, fixtures::set_key,
-};
+use state::{ApplyResult, LogCommand, ReplicatedState, fixtures::set_key};
 use tokio::time::{Instant, sleep, timeout_at};
 use topology::NodeName;
 
@@ -37,8 +30,6 @@ struct TestNetworkState {
     servers: BTreeMap<u64, Raft>,
     /// A server whose heartbeats arrive, but not its entries.
     loses_entries: Option<u64>,
-    /// Servers of a version that only knows the oldest commands.
-    outdated: BTreeSet<u64>,
     /// The servers that now have the addresses of lost ones.
     address_successors: BTreeMap<u64, u64>,
 }
@@ -64,10 +55,6 @@ struct TestTransport {
 }
 
 impl RaftTransport for TestTransport {
-    fn knows_commands(&self, id: u64, _: CommandGroup) -> bool {
-        !self.network.inner.lock().outdated.contains(&id)
-    }
-
     fn call(
         &self,
         id: u64,
@@ -108,7 +95,6 @@ impl TestNetwork {
             start: Instant::now(),
             servers: BTreeMap::new(),
             loses_entries: None,
-            outdated: BTreeSet::new(),
             address_successors: BTreeMap::new(),
         };
         Self { inner: Arc::new(Mutex::new(state)) }
@@ -240,11 +226,6 @@ impl RaftTestCluster {
     /// Lets the heartbeats of a server arrive, but not its entries.
     pub(crate) fn drop_entries_of(&mut self, id: Option<u64>) {
         self.network.inner.lock().loses_entries = id;
-    }
-
-    /// Sets which servers have a version that only knows the oldest commands.
-    pub(crate) fn set_outdated(&mut self, ids: impl IntoIterator<Item = u64>) {
-        self.network.inner.lock().outdated = ids.into_iter().collect();
     }
 
     /// Gives the address of a lost server to a new one.

@@ -2,12 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use api::{
-    acl_record::{AclDefinition, Policy},
-    rpc::session::SessionDefinition,
-};
 use bytes::Bytes;
-use state::{LogCommand, WriteOp, fixtures::set_key};
+use state::{LogCommand, fixtures::set_key};
 
 use super::cluster::{RaftTestCluster, get, set};
 use crate::{RaftError, RaftRole};
@@ -171,37 +167,6 @@ async fn a_new_server_at_the_address_of_a_lost_one_is_not_mistaken_for_it() {
     assert_eq!(cluster.raft(4).status().last_index, 0, "it responded in place of the lost server");
     cluster.raft(leader).add_learner(4, cluster.peer(4)).await.unwrap();
     cluster.wait_until(|| (get(&cluster.raft(4).state(), 39) == Some(39)).then_some(())).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn new_commands_wait_until_all_servers_know_them() {
-    let policy = |id: &str| {
-        let policy = Policy { id: id.into(), name: id.into(), ..Policy::default() };
-        let definition = AclDefinition::policy(policy);
-        WriteOp::AclSet { definition, new: true }
-    };
-    let session = |id: &str| {
-        let definition = SessionDefinition { remote: true, ..SessionDefinition::default() };
-        WriteOp::SessionCreate { id: id.into(), definition }
-    };
-    let groups: [&dyn Fn(&str) -> WriteOp; 2] = [&policy, &session];
-    for (create, seed) in groups.into_iter().zip(26..) {
-        let create = |id| LogCommand::new(None, &create(id));
-        let mut cluster = RaftTestCluster::new(3, seed);
-        let leader = cluster.bootstrap().await;
-        let other = cluster.other(leader);
-        cluster.set_outdated([other]);
-        let Err(RaftError::Refused(reason)) = cluster.write(leader, create("a")).await else {
-            panic!("an earlier version would stop");
-        };
-        assert!(reason.ends_with(&format!("upgrade or remove s{other}")), "{reason}");
-        cluster.write(leader, set(1)).await.unwrap();
-        cluster.set_outdated([]);
-        cluster.write(leader, create("a")).await.unwrap();
-        // A server that failed and was forgotten.
-        cluster.set_outdated([other]);
-        cluster.write(leader, create("b")).await.unwrap();
-    }
 }
 
 #[tokio::test(start_paused = true)]

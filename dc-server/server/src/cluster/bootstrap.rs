@@ -26,10 +26,6 @@ use super::autopilot::{
     sites::{self, Candidacy, Candidate},
 };
 
-/// Why a server that belongs to a cluster rejects all proposals. Servers of earlier versions answer this if
-/// they are asked for their cluster.
-pub const HAS_LOG: &str = "it already has a Raft log";
-
 /// The next step of a server without a Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum BootstrapStep {
@@ -111,7 +107,7 @@ pub fn check_proposal(
     voters: &BTreeSet<u64>,
 ) -> Result<(), String> {
     if has_log {
-        return Err(HAS_LOG.to_owned());
+        return Err("it already has a Raft log".to_owned());
     }
     if let Some(expect) = expect.filter(|expect| *expect != voters.len()) {
         return Err(format!(

@@ -9,12 +9,11 @@ use raft::{
     network::{RaftTransport, RaftTransportError},
     protocol::RaftNode,
 };
-use state::command::support::CommandGroup;
 use tokio::time::Instant;
 use topology::Datacenter;
 use transport::{LinkEndpoint, LinkRequest, LinkTarget, RequestKind, error::CallError};
 
-use self::directory::{ServerDirectory, knows_commands};
+use self::directory::ServerDirectory;
 
 /// Sends Raft messages over the server link. The peer has to present a server certificate of this
 /// datacenter with the name that it has in the LAN pool.
@@ -35,10 +34,6 @@ impl RaftLinkTransport {
 impl RaftTransport for RaftLinkTransport {
     fn locate(&self, id: u64, logged: &RaftNode) -> RaftNode {
         self.directory.find(id).unwrap_or_else(|| logged.clone())
-    }
-
-    fn knows_commands(&self, id: u64, group: CommandGroup) -> bool {
-        knows_commands(&self.pool.members(), id, group)
     }
 
     fn call(

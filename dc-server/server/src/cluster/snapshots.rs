@@ -21,7 +21,6 @@ use host::blocking::in_place;
 use raft::{RaftLeader, RaftServer, ReadConsistency};
 use state::{
     ApplyResult, LogCommand, ReplicatedState, WriteOp,
-    command::support::{CommandGroup, REBUILDS_REVISION},
     restore::{ABANDONED, RestoreScope},
     snapshot::SnapshotFormatError,
 };
@@ -31,7 +30,7 @@ use tracing::{info, warn};
 use uuid::Uuid;
 use wan_federation::health::timeline::TimelineEventKind;
 
-use crate::context::{Context, all_servers_know, json, retry::RetryReason};
+use crate::context::{Context, json, retry::RetryReason};
 use conversion::PendingImport;
 use open_saves::{OpenSaves, SnapshotSource};
 
@@ -212,13 +211,14 @@ impl Snapshots {
             self.apply_later_revocations().await?;
         }
 
-        // The field has come with this group of commands.
-        let is_supported = self.context.raft.check_support(CommandGroup::Import).is_ok();
-        let now_ms = is_supported.then(|| self.context.unix_time_ms());
-        let marks_nodes = self.context.raft.check_support(CommandGroup::Confirmation).is_ok();
-        let notes_sizes = all_servers_know(&self.context.pool.members(), REBUILDS_REVISION);
-        let RestoreRequest { id, parts, .. } = *wanted;
-        let op = WriteOp::RestoreSnapshot { id, parts, scope, now_ms, marks_nodes, notes_sizes };
+        let op = WriteOp::RestoreSnapshot {
+            id: wanted.id,
+            parts: wanted.parts,
+            scope,
+            now_ms: Some(self.context.unix_time_ms()),
+            marks_nodes: true,
+            notes_sizes: true,
+        };
         let actor = self.context.actor(request);
         let was_rebuilt = self.context.lost_records(None).is_some();
         let applied = self.context.write(request, &op, epoch).await?;

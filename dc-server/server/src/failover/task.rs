@@ -19,7 +19,6 @@ use raft::Raft;
 use state::{
     ChangeSet,
     catalog::{CatalogPart, FoldedKey},
-    command::support::CommandGroup,
     failovers::FailoverTable,
     sizes::{ServiceSizes, SizeTable},
     view::CurrentState,
@@ -151,8 +150,7 @@ impl FailoverRecorder {
             due.extend(self.drain_dependents.iter().cloned());
         }
 
-        let may_record = self.raft.is_leader() && !view.awaits_earlier_waits();
-        if !may_record || self.raft.check_support(CommandGroup::Failover).is_err() {
+        if !self.raft.is_leader() || view.awaits_earlier_waits() {
             self.timers.clear();
             self.drain_dependents.clear();
             self.moves.forget();

@@ -258,7 +258,7 @@ pub(super) fn body(
         RecordRead::ConfigRead { kind, name, replicate: false } => {
             let kind = kind.as_deref();
             let name = name.as_deref();
-            stored_records::config_entries(state.config_entries(), kind, name, visibility)?
+            stored_records::config_entries(state.config_entries(), kind, name, visibility)
         }
         RecordRead::AclReplicate { known_deletions } => {
             Some(state.acl().global().encode_without(*known_deletions))

@@ -36,33 +36,23 @@ pub(super) const CONFIG_ENTRIES: [Resource; 3] =
     [Resource::Intention, Resource::Mesh, Resource::Service];
 
 /// Returns an entry, or the visible entries of a kind or of all kinds.
-///
-/// Without a token, the list of all kinds is complete or denied: datacenters of version 0.1.0
-/// replicate it, and delete the entries that it does not contain.
 pub(super) fn config_entries(
     all: &ConfigEntryTable,
     kind: Option<&str>,
     name: Option<&str>,
     visibility: &Visibility<'_>,
-) -> Result<Option<Bytes>, RpcError> {
+) -> Option<Bytes> {
     let is_visible = |entry: &&Arc<ConfigEntry>| {
         let permission =
             config_entry_read_permission(&entry.definition.kind, &entry.definition.name);
         permission.is_none_or(|permission| visibility.shows(&permission))
     };
 
-    Ok(match (kind, name) {
+    match (kind, name) {
         (Some(kind), Some(name)) => all.get(kind, name).map(|entry| json::config_entry(entry)),
         (Some(kind), None) => Some(json::config_entries(all.of_kind(kind).filter(is_visible))),
-        (None, _) => {
-            let visible = json::config_entries(all.all().filter(is_visible));
-            if visibility.has_hidden() && !visibility.is_filtered() {
-                let reason = "Permission denied: a token is required to list all config entries";
-                return Err(RpcError::Denied(reason.to_owned()));
-            }
-            Some(visible)
-        }
-    })
+        (None, _) => Some(json::config_entries(all.all().filter(is_visible))),
+    }
 }
 
 /// Returns the coordinate of a node, or all visible ones if `node` is `None`.

@@ -62,10 +62,7 @@ pub(super) enum ReplicationError {
     InvalidResponse(#[from] InvalidResponse),
     #[error("could not write the replicated records: {0}")]
     WriteFailed(#[from] RaftError),
-    #[error(
-        "could not restore {changes} changes that the primary datacenter has lost: {error}; \
-         if its servers run an earlier version, upgrade them"
-    )]
+    #[error("could not restore {changes} changes that the primary datacenter has lost: {error}")]
     NotRecovered {
         changes: usize,
         #[source]
@@ -220,7 +217,7 @@ impl<'a> PrimaryFollower<'a> {
         while Instant::now() < until {
             let request = self.request(Operation::AclReplicationStatus, None);
             let answer = self.context.server.forward(&request, dc.clone()).await;
-            // Earlier versions reject the request. The next request reports all other failures.
+            // The next request reports a failure.
             let status = answer.and_then(|answer| decode::<Value>(&answer));
             if !status.is_ok_and(|status| status["SourceDatacenter"] != "") {
                 return Ok(());
@@ -261,7 +258,7 @@ impl<'a> PrimaryFollower<'a> {
         // After a promotion, this datacenter may have been the primary until its first replication.
         let is_copy = primary.epoch == 0 || self.is_recorded;
         let origin = if is_copy { TableOrigin::Copy } else { TableOrigin::Unknown };
-        let compare = move || table.compare(&state, origin, &body, index);
+        let compare = move || table.compare(&state, origin, &body);
         let comparison = if len > LARGE_LEN {
             spawn_blocking(compare).await.map_err(InvalidResponse::new)??
         } else {

@@ -47,7 +47,7 @@ pub(super) fn find(state: &ReplicatedState, remote: &PrimaryTable) -> Vec<Text> 
 
 /// Stores the result of [`find`]. It must come before the merge, after which the tables share history.
 ///
-/// The tokens stay valid if this datacenter is removed again, so the primary stores them, unless it has an earlier version.
+/// The tokens stay valid if this datacenter is removed again, so the primary stores them.
 pub(super) async fn record(context: &Context, accessors: Vec<Text>) -> Result<(), RaftError> {
     if accessors.is_empty() {
         return Ok(());

@@ -22,17 +22,13 @@
 //! its own, or the primary was rebuilt. If both have a record with the same name, the primary's
 //! wins, unless it only comes from the primary's configuration.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use api::{catalog::Text, config_entry::ConfigEntryDefinition};
+use api::catalog::Text;
 use bytes::Bytes;
-use serde_json::{Map, Value};
-use state::{
-    config_entries::ConfigEntryTable,
-    record_table::{
-        Record, RecordDefinition, RecordKey, RecordTable, RecordText, StoredRecord,
-        changes::{Change, ChangeKind, ChangeTime, RecordChanges},
-    },
+use state::record_table::{
+    Record, RecordDefinition, RecordKey, RecordTable, RecordText,
+    changes::{Change, ChangeKind, ChangeTime, RecordChanges},
 };
 
 /// Size at which a new command is started: all entries together may exceed the limit of one
@@ -277,49 +273,6 @@ pub(super) fn parse_with<D: RecordDefinition>(
 ) -> Result<PrimaryTable, InvalidResponse> {
     let table = PrimaryTable::decode_with(body, local).map_err(InvalidResponse::new)?;
     table.ok_or_else(|| InvalidResponse::new("the omitted deletions differ from the local ones"))
-}
-
-/// Parses the configuration entries of the primary datacenter. `index` is the index of the response.
-pub(super) fn parse_config_entries(
-    local: &ConfigEntryTable,
-    body: &Bytes,
-    index: u64,
-) -> Result<PrimaryTable, InvalidResponse> {
-    match body.first() {
-        Some(b'[') => parse_legacy_list(local, body, index),
-        _ => parse(body),
-    }
-}
-
-/// Parses the JSON list that earlier versions return. It has no change times, so no local change
-/// counts as newer.
-fn parse_legacy_list(
-    local: &ConfigEntryTable,
-    body: &Bytes,
-    index: u64,
-) -> Result<PrimaryTable, InvalidResponse> {
-    let failed = |reason: String| InvalidResponse(reason);
-    let list: Vec<Map<String, Value>> =
-        serde_json::from_slice(body).map_err(|error| failed(error.to_string()))?;
-    let mut entries = BTreeMap::new();
-    for mut fields in list {
-        let create_index = fields.remove("CreateIndex").and_then(|it| it.as_u64());
-        let modify_index = fields.remove("ModifyIndex").and_then(|it| it.as_u64());
-        let definition = ConfigEntryDefinition::from_remote(fields);
-        let (Some(definition), Some(create_index), Some(modify_index)) =
-            (definition, create_index, modify_index)
-        else {
-            return Err(failed("an entry without kind, name or index".to_owned()));
-        };
-        let key = RecordKey::new(&definition.kind, &definition.name);
-        let known = local.get(&key.kind, &key.name);
-        let created = known.map_or(ChangeTime::UNKNOWN, |entry| entry.created);
-        let modified = local.latest_change(&key).map_or(ChangeTime::UNKNOWN, |known| known.time);
-        let entry =
-            Record { definition, create_index, modify_index, changed_index: 0, created, modified };
-        entries.insert(key, StoredRecord::of(&entry));
-    }
-    Ok(PrimaryTable::without_deletions(entries.into_values(), index))
 }
 
 #[cfg(test)]

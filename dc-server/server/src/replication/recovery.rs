@@ -128,7 +128,8 @@ impl RemoteCopy {
                 ..context.internal_request(table.read())
             };
             let answer = context.forward_by_any_server(&request, dc.clone()).await?;
-            in_place(|| table.parse(&answer)).map_err(|error| RpcError::Failed(error.to_string()))
+            in_place(|| plan::parse(&answer.body))
+                .map_err(|error| RpcError::Failed(error.to_string()))
         };
         let (config_entries, acl) =
             tokio::join!(fetch(ReplicatedTable::ConfigEntries), fetch(ReplicatedTable::Acl));

@@ -6,7 +6,7 @@ use api::{
     acl_record::{self, AclDefinition},
     catalog::Text,
     config_entry::ConfigEntryDefinition,
-    rpc::{Answer, Operation, RecordRead, RecordWrite},
+    rpc::{Operation, RecordRead, RecordWrite},
 };
 use bytes::Bytes;
 use state::{
@@ -18,7 +18,7 @@ use topology::Datacenter;
 
 use super::{
     joining, merged_tokens,
-    plan::{self, InvalidResponse, PrimaryTable, SyncPlan, TableOrigin, plan},
+    plan::{self, InvalidResponse, SyncPlan, TableOrigin, plan},
 };
 use crate::metrics::{AclReplicationMetrics, ConfigReplicationMetrics, ReplicationMetrics};
 
@@ -122,29 +122,17 @@ impl ReplicatedTable {
         }
     }
 
-    /// Parses the response to [`Self::read`].
-    pub(super) fn parse(self, answer: &Answer) -> Result<PrimaryTable, InvalidResponse> {
-        match self {
-            ReplicatedTable::ConfigEntries => {
-                plan::parse_config_entries(&Default::default(), &answer.body, answer.meta.index)
-            }
-            ReplicatedTable::Acl => plan::parse(&answer.body),
-        }
-    }
-
-    /// Compares the primary's response with the table of this datacenter. `index` is the index of
-    /// the response.
+    /// Compares the primary's response with the table of this datacenter.
     pub(super) fn compare(
         self,
         state: &ReplicatedState,
         origin: TableOrigin,
         body: &Bytes,
-        index: u64,
     ) -> Result<Comparison, InvalidResponse> {
         match self {
             ReplicatedTable::ConfigEntries => {
                 let local = state.config_entries();
-                let plan = plan(local, origin, &plan::parse_config_entries(local, body, index)?);
+                let plan = plan(local, origin, &plan::parse(body)?);
                 Ok(Comparison {
                     plan,
                     acl_indexes: None,

@@ -1,9 +1,6 @@
 //! `causeway topology render` writes a Compose project, and `topology wait` is the job in that project that waits for it.
 
-use std::{
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
-};
+use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use cli::flags::{Flag, ParsedArgs};
@@ -12,7 +9,6 @@ use drills::compose::{
     subnet::{self, Subnet},
     wait,
 };
-use host::programs;
 
 use crate::commands::{
     plan_runner::{self, PlanFile},
@@ -55,7 +51,7 @@ pub(super) fn render(
     let binary = args.value("binary").map(Path::new);
     let settings = compose::RenderSettings {
         plan,
-        plan_text: binary.is_none_or(can_wait).then_some(file.text),
+        plan_text: Some(file.text),
         dir: PathBuf::from(dir),
         binary: binary.map_or(executable, Path::to_owned),
         base: args.value("base").map(str::to_owned),
@@ -64,21 +60,7 @@ pub(super) fn render(
         now: time::OffsetDateTime::now_utc(),
     };
     let rendered = compose::render(&settings)?;
-
-    let mut instructions = project::instructions(&rendered.layout, dir);
-    if settings.plan_text.is_none() {
-        instructions += "\nThe program of -binary has no `topology wait`, or does not run on this machine.\n\
-                         So docker-compose returns some seconds before the federation answers.\n";
-    }
-    Ok(instructions)
-}
-
-/// Tells whether another binary has `topology wait`, which versions before 0.6.0 lack.
-fn can_wait(binary: &Path) -> bool {
-    // Without a directory, the name would be searched in PATH.
-    let mut help: Command = programs::command(Path::new(".").join(binary));
-    let help = help.args(["topology", "-help"]).stdin(Stdio::null()).output();
-    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("\n    wait "))
+    Ok(project::instructions(&rendered.layout, dir))
 }
 
 pub(super) async fn wait(args: &ParsedArgs, plan_name: Option<&str>) -> anyhow::Result<()> {

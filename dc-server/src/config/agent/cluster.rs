@@ -96,9 +96,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct JoinOptions {
-    /// Always empty: the addresses of `start_join` are in `retry`. Clients of earlier versions read this key in
-    /// `/v1/agent/self`.
-    pub start: [String; 0],
     /// Retried until one of them is joined.
     pub retry: Vec<String>,
     /// Provide further addresses.
@@ -195,7 +192,6 @@ impl ConfigBuilder<'_> {
     ) -> JoinOptions {
         let (retry, sources) = self.join_entries(retry);
         let mut join = JoinOptions {
-            start: [],
             retry,
             sources,
             interval: self.duration(interval),

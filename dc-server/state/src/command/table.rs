@@ -7,7 +7,7 @@
 //! }
 //! ```
 //!
-//! - The group tells since when servers know the command ([`CommandGroup`]). `None`: all versions do.
+//! - The group is a [`CommandGroup`], or `None`.
 //! - The number identifies the command in the log. With [`OPTIONAL`], older servers may skip it.
 //! - The fields are encoded as a map. Their names and formats must not change.
 //! - The result is that of an expression that changes `state`.
@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 use topology::{Primary, drain::DatacenterDrain};
 use uuid::Uuid;
 
-use super::{ApplyError, LogCommand, OPTIONAL, support::CommandGroup};
+use super::{ApplyError, CommandGroup, LogCommand, OPTIONAL};
 use crate::{
     ApplyResult::{self, AclRecord, Done, Nothing, Refused},
     ChangeSet, ReplicatedState, apply_result,
@@ -244,7 +244,7 @@ commands! {
         } => apply_result(state.queries.delete(index, &id, touched)),
 
         /// Updates the coordinates of nodes. Leaders write this on their own, also while servers are
-        /// upgraded. Older servers continue without coordinates.
+        /// upgraded.
         20 | OPTIONAL => Coordinates {
             /// At most one per node.
             updates: Vec<CoordinateUpdate>,
@@ -253,7 +253,7 @@ commands! {
             Nothing
         },
 
-        /// Marks nodes as unconfirmed, or removes their marks. Servers of earlier versions take all nodes as confirmed.
+        /// Marks nodes as unconfirmed, or removes their marks.
         46 | OPTIONAL => MarkNodes {
             #[serde(rename = "m")]
             marks: Vec<(Text, Option<Unconfirmed>)>,
@@ -262,7 +262,7 @@ commands! {
             Nothing
         },
 
-        /// Records which agents cannot write to the servers. Servers of earlier versions take their checks as current.
+        /// Records which agents cannot write to the servers.
         47 | OPTIONAL => SetSyncFailures {
             #[serde(rename = "f")]
             failures: Vec<(Text, Option<SyncFailure>)>,
@@ -320,12 +320,133 @@ commands! {
             Nothing
         },
 
-        /// Protects the locks that were granted by servers that are lost for good. All servers of a
-        /// recovery must know it; earlier versions stop at it.
+        /// Protects the locks that were granted by servers that are lost for good.
         40 => FenceLocks {} => {
             state.fence_locks(index, time, touched);
             Nothing
         },
+
+        /// Updates the failovers of services. Leaders write this on their own.
+        36 | OPTIONAL => SetFailovers {
+            /// By service, in lower case. At most one per service.
+            #[serde(rename = "s")]
+            services: Vec<(FoldedKey, ServiceFailover)>,
+        } => {
+            state.failovers.update(index, services, touched);
+            Nothing
+        },
+
+        /// Updates the sizes of services. Leaders write this on their own.
+        45 | OPTIONAL => SetSizes {
+            /// By service, in lower case. At most one per service.
+            #[serde(rename = "s")]
+            services: Vec<(FoldedKey, ServiceSizes)>,
+        } => {
+            state.sizes.update(index, services, touched);
+            Nothing
+        },
+
+        /// Updates the limits that come from failed paths and from errors. Returns `false` if one of them had changed
+        /// meanwhile.
+        44 | OPTIONAL => SetCallerLimits {
+            #[serde(rename = "c")]
+            changes: Vec<LimitChange>,
+        } => Done(state.caller_limits.update(changes)),
+
+        /// Stores the drains of datacenters, unless later ones are known. Returns whether one was new.
+        37 | OPTIONAL => SetDrains {
+            #[serde(rename = "d")]
+            drains: Vec<DatacenterDrain>,
+        } => Done(state.drains.update(index, drains, touched)),
+
+        /// Replaces the certificate authority of the service mesh.
+        38 => SetMeshCa {
+            ca: Arc<MeshCa>,
+            /// Only if this is the index of the last change; 0 if there was none.
+            cas: u64,
+        } => Done(state.mesh_ca.set(index, ca, cas, touched)),
+
+        /// Creates a session. The checks that name it pass until it ends.
+        43 => SessionCreateWithChecks {
+            id: Text,
+            #[serde(rename = "d")]
+            definition: SessionDefinition,
+        } => {
+            let session = Session { sets_checks: true, ..Session::new(id, definition, index) };
+            state.create_session(session, touched)
+        },
+
+        /// Begins to record what users write, or continues. Returns `false` if earlier imports had
+        /// another source, and `force` is not set.
+        41 => ImportFrom {
+            /// The node IDs of Consul's servers.
+            source: Vec<Text>,
+            #[serde(default)]
+            force: bool,
+        } => Done(state.import_from(source, force)),
+
+        /// Makes the imported sessions and their locks equal to those of Consul, and restarts their TTLs.
+        42 => ImportLocks(locks: Arc<ImportedLocks>) => {
+            state.import_locks(index, &locks, touched);
+            Done(true)
+        },
+
+        /// Replaces all gossip keys.
+        31 => SetGossipKeys {
+            #[serde(rename = "k")]
+            keys: Confidential<Vec<Text>>,
+            /// Only if this is the index of the last change; 0 if there was none.
+            #[serde(rename = "i")]
+            index: u64,
+        } => Done(state.gossip_keys.replace(state.applied, index, keys)),
+
+        /// Changes the settings of autopilot.
+        32 => SetAutopilot {
+            #[serde(rename = "s")]
+            settings: AutopilotSettings,
+            /// Only if the modify index is this one.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            cas: Option<u64>,
+        } => Done(state.autopilot.set(index, settings, cas)),
+
+        /// Transfers a part of a snapshot to all servers.
+        33 => StageSnapshot {
+            /// Identifies the restore.
+            id: Uuid,
+            /// The number of the part. The first one is 0.
+            #[serde(rename = "n")]
+            part: u32,
+            #[serde(rename = "d")]
+            data: Confidential<Bytes>,
+        } => state.stage_snapshot(id, part, data),
+
+        /// Replaces the state with the transferred snapshot.
+        34 => RestoreSnapshot {
+            id: Uuid,
+            /// The number of parts.
+            #[serde(rename = "n")]
+            parts: u32,
+            #[serde(rename = "p")]
+            scope: RestoreScope,
+            /// The leader's clock, for fencing numbers. `None` while a server does not know this field.
+            #[serde(default, skip_serializing_if = "Option::is_none")]
+            now_ms: Option<u64>,
+            /// Whether the restored nodes need a confirmation. `false` while a server does not know this field.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            marks_nodes: bool,
+            /// Whether another cluster than that of the snapshot takes over its sizes and waits. `false` while a server
+            /// does not know this field.
+            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+            notes_sizes: bool,
+        } => {
+            let restore = Restore { id, parts, scope, now_ms, marks_nodes, notes_sizes };
+            state.restore_snapshot(index, time, restore, touched)?
+        },
+
+        /// Deletes the parts of a snapshot that is not going to be restored.
+        35 => CancelRestore {
+            id: Uuid,
+        } => state.cancel_restore(id),
     }
 
     Some(CommandGroup::Acl) => {
@@ -397,138 +518,5 @@ commands! {
             state.lock_delays.remove_ended(state.clock.now_ms());
             Nothing
         },
-    }
-
-    Some(CommandGroup::Failover) => {
-        /// Updates the failovers of services. Leaders write this on their own. Servers that return to
-        /// an earlier version skip it.
-        36 | OPTIONAL => SetFailovers {
-            /// By service, in lower case. At most one per service.
-            #[serde(rename = "s")]
-            services: Vec<(FoldedKey, ServiceFailover)>,
-        } => {
-            state.failovers.update(index, services, touched);
-            Nothing
-        },
-
-        /// Updates the sizes of services. Leaders write this on their own.
-        45 | OPTIONAL => SetSizes {
-            /// By service, in lower case. At most one per service.
-            #[serde(rename = "s")]
-            services: Vec<(FoldedKey, ServiceSizes)>,
-        } => {
-            state.sizes.update(index, services, touched);
-            Nothing
-        },
-
-        /// Updates the limits that come from failed paths and from errors. Returns `false` if one of them had changed
-        /// meanwhile. Servers of earlier versions skip it, and only follow the stored ceilings.
-        44 | OPTIONAL => SetCallerLimits {
-            #[serde(rename = "c")]
-            changes: Vec<LimitChange>,
-        } => Done(state.caller_limits.update(changes)),
-
-        /// Stores the drains of datacenters, unless later ones are known. Returns whether one was new.
-        37 | OPTIONAL => SetDrains {
-            #[serde(rename = "d")]
-            drains: Vec<DatacenterDrain>,
-        } => Done(state.drains.update(index, drains, touched)),
-    }
-
-    Some(CommandGroup::Mesh) => {
-        /// Replaces the certificate authority of the service mesh.
-        38 => SetMeshCa {
-            ca: Arc<MeshCa>,
-            /// Only if this is the index of the last change; 0 if there was none.
-            cas: u64,
-        } => Done(state.mesh_ca.set(index, ca, cas, touched)),
-    }
-
-    Some(CommandGroup::SessionChecks) => {
-        /// Creates a session. The checks that name it pass until it ends.
-        43 => SessionCreateWithChecks {
-            id: Text,
-            #[serde(rename = "d")]
-            definition: SessionDefinition,
-        } => {
-            let session = Session { sets_checks: true, ..Session::new(id, definition, index) };
-            state.create_session(session, touched)
-        },
-    }
-
-    Some(CommandGroup::Import) => {
-        /// Begins to record what users write, or continues. Returns `false` if earlier imports had
-        /// another source, and `force` is not set.
-        41 => ImportFrom {
-            /// The node IDs of Consul's servers.
-            source: Vec<Text>,
-            #[serde(default)]
-            force: bool,
-        } => Done(state.import_from(source, force)),
-
-        /// Makes the imported sessions and their locks equal to those of Consul, and restarts their TTLs.
-        42 => ImportLocks(locks: Arc<ImportedLocks>) => {
-            state.import_locks(index, &locks, touched);
-            Done(true)
-        },
-    }
-
-    Some(CommandGroup::Maintenance) => {
-        /// Replaces all gossip keys.
-        31 => SetGossipKeys {
-            #[serde(rename = "k")]
-            keys: Confidential<Vec<Text>>,
-            /// Only if this is the index of the last change; 0 if there was none.
-            #[serde(rename = "i")]
-            index: u64,
-        } => Done(state.gossip_keys.replace(state.applied, index, keys)),
-
-        /// Changes the settings of autopilot.
-        32 => SetAutopilot {
-            #[serde(rename = "s")]
-            settings: AutopilotSettings,
-            /// Only if the modify index is this one.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            cas: Option<u64>,
-        } => Done(state.autopilot.set(index, settings, cas)),
-
-        /// Transfers a part of a snapshot to all servers.
-        33 => StageSnapshot {
-            /// Identifies the restore.
-            id: Uuid,
-            /// The number of the part. The first one is 0.
-            #[serde(rename = "n")]
-            part: u32,
-            #[serde(rename = "d")]
-            data: Confidential<Bytes>,
-        } => state.stage_snapshot(id, part, data),
-
-        /// Replaces the state with the transferred snapshot.
-        34 => RestoreSnapshot {
-            id: Uuid,
-            /// The number of parts.
-            #[serde(rename = "n")]
-            parts: u32,
-            #[serde(rename = "p")]
-            scope: RestoreScope,
-            /// The leader's clock, for fencing numbers. `None` while a server does not know this field.
-            #[serde(default, skip_serializing_if = "Option::is_none")]
-            now_ms: Option<u64>,
-            /// Whether the restored nodes need a confirmation. `false` while a server does not know this field.
-            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-            marks_nodes: bool,
-            /// Whether another cluster than that of the snapshot takes over its sizes and waits. `false` while a server
-            /// does not know this field.
-            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-            notes_sizes: bool,
-        } => {
-            let restore = Restore { id, parts, scope, now_ms, marks_nodes, notes_sizes };
-            state.restore_snapshot(index, time, restore, touched)?
-        },
-
-        /// Deletes the parts of a snapshot that is not going to be restored.
-        35 => CancelRestore {
-            id: Uuid,
-        } => state.cancel_restore(id),
     }
 }

@@ -13,6 +13,7 @@ use std::{
 
 use api::rpc::snapshot::GZIP;
 use aws_lc_rs::digest::{Context, SHA256};
+use data_encoding::HEXLOWER;
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -98,7 +99,7 @@ impl<T> Summed<T> {
 
     /// Returns the checksum in hexadecimal form.
     fn finish(self) -> String {
-        self.digest.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+        HEXLOWER.encode(self.digest.finish().as_ref())
     }
 }
 

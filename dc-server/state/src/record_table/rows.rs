@@ -197,13 +197,6 @@ impl<D: RecordDefinition> RecordTable<D> {
             .into()
     }
 
-    /// Creates the table of a datacenter whose version does not remember deletions.
-    pub fn without_deletions(records: impl IntoIterator<Item = StoredRecord>, index: u64) -> Self {
-        let mut table = Self::default();
-        records.into_iter().for_each(|row| table.restore(row));
-        Self { index, forgotten: Some(ChangeTime::MAX), ..table }
-    }
-
     /// Decodes the result of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, msgpack::DecodeError> {
         let TableContents { records, indexes, .. } = msgpack::decode(bytes)?;

@@ -40,7 +40,7 @@ pub(super) enum Cause {
     Deployment,
     /// Instances are unconfirmed just after a restart of the servers.
     Confirmation,
-    /// The hold-down time or the steps of a return. With servers of version 0.4 and earlier, also a manual return.
+    /// The hold-down time or the steps of a return.
     Waiting,
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::{Engine, engine::general_purpose::STANDARD};
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use topology::Datacenter;
 
@@ -44,8 +45,7 @@ impl Policy {
     /// Creates the policy that an identity or a templated policy stands for. It is never stored.
     pub fn synthetic(source: &TemplatedPolicy) -> Self {
         let rules = template::render(&source.template_name, source.name()).unwrap_or_default();
-        let id: String =
-            sha256(rules.as_bytes()).iter().map(|byte| format!("{byte:02x}")).collect();
+        let id: String = HEXLOWER.encode(&sha256(rules.as_bytes()));
         let description =
             format!("synthetic policy generated from templated policy: {}", source.template_name);
         let policy = Self {

@@ -99,8 +99,7 @@ pub enum AclVerb {
     Delete,
     /// Creates a token with the same permissions. The body may contain another description.
     Clone,
-    /// Creates or changes a record of another cluster, which keeps its ID. Servers of version 0.1.0 reject
-    /// this.
+    /// Creates or changes a record of another cluster, which keeps its ID.
     Import,
 }
 

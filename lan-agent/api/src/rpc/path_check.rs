@@ -52,7 +52,7 @@ pub struct PathCheckRequest {
     pub scope: ServiceScope,
     /// Whether the agent shows remote instances with their WAN addresses (`translate_wan_addrs`).
     pub translates_wan: bool,
-    /// Whether the agent uses [`PathProbe::trust_domain`]. Earlier versions do not, so Envoy's gateways would reject them.
+    /// Always set. Without it, servers of release 0.6 assign no probes of gateways.
     #[serde(default)]
     pub probes_gateways: bool,
     pub results: Vec<(ServicePath, PathOutcome)>,

@@ -56,8 +56,7 @@ pub enum SnapshotRequest {
         #[serde(default)]
         is_dry_run: bool,
     },
-    /// Replaces the state with the uploaded snapshot, and returns [`GlobalChanges`]. Versions before
-    /// 0.5.0 return `true`, and always restore the global records in a primary datacenter.
+    /// Replaces the state with the uploaded snapshot, and returns [`GlobalChanges`].
     Restore(RestoreRequest),
     /// Returns what `Restore` would return, and changes nothing.
     Preview(RestoreRequest),

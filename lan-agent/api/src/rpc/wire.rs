@@ -12,8 +12,7 @@
 //! [`RpcError::Failed`]. Decoding never panics.
 //!
 //! A request to another datacenter may carry the digest of the answer that its sender has cached. The reply
-//! omits a long body with the same digest, and may deflate any other long body. Versions before 0.3 ignore the digest,
-//! and version 0.3 inflates at most 4 MiB.
+//! omits a long body with the same digest, and may deflate any other long body.
 
 mod error_head;
 mod reply;
@@ -190,13 +189,8 @@ pub fn sender_span(bytes: &[u8]) -> Option<SpanContext> {
 
 /// Returns what [`encode_remote_request`] has added.
 pub fn known_body(bytes: &[u8]) -> Option<KnownBody> {
-    /// The limit of version 0.3, which does not name it.
-    const INFLATES_DEFAULT: usize = 4 << 20;
     let head: RequestHead<'_> = read(split_head(bytes)?.0, "request").ok()?;
-    Some(KnownBody {
-        digest: head.known_body?,
-        deflated_len_max: head.inflates.unwrap_or(INFLATES_DEFAULT),
-    })
+    Some(KnownBody { digest: head.known_body?, deflated_len_max: head.inflates? })
 }
 
 /// Applies the limits that are not configurable to operations received over a link.

@@ -23,7 +23,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use lan_agent::{
     Agent,
     agent::mesh::envoy_support::GrpcPorts,
-    http::listen::{BoundAddress, HttpListener, IncomingConnection, ListenConfig},
+    http::listen::{BoundAddress, HttpBindError, HttpListener, IncomingConnection, ListenConfig},
     limits,
 };
 use tokio::{sync::mpsc, task::JoinSet, time::sleep};
@@ -34,7 +34,7 @@ use tonic::{
     server::{Grpc, StreamingService},
 };
 use tonic_prost::ProstCodec;
-use tracing::{debug, error, info, warn};
+use tracing::{debug, info, warn};
 
 use crate::{
     failure_logs, load_reports,
@@ -69,27 +69,20 @@ pub struct XdsServer {
 struct Method<F, Sent>(Arc<Proxies>, F, PhantomData<fn() -> Sent>);
 
 impl XdsServer {
-    /// Opens the listeners. One that cannot be opened is left out with an error in the log: agents of
-    /// version 0.1 start with these settings, and the rest of an agent works without it.
-    pub fn bind(listen: &[ListenConfig]) -> Self {
+    /// Opens the listeners.
+    pub fn bind(listen: &[ListenConfig]) -> Result<Self, HttpBindError> {
         let mut server = Self { listeners: Vec::new(), ports: GrpcPorts::default() };
         for listen in listen {
-            match HttpListener::bind(listen) {
-                Ok((listener, address)) => {
-                    info!(%address, "serving Envoy over gRPC");
-                    match address {
-                        BoundAddress::Http(addr) => server.ports.plaintext = Some(addr.port()),
-                        BoundAddress::Https(addr) => server.ports.tls = Some(addr.port()),
-                        BoundAddress::Unix(_) => server.ports.has_socket = true,
-                    }
-                    server.listeners.push(listener);
-                }
-                Err(failure) => {
-                    error!(address = %failure.address, error = %failure.source, "cannot listen for gRPC; Envoy cannot use this address");
-                }
+            let (listener, address) = HttpListener::bind(listen)?;
+            info!(%address, "serving Envoy over gRPC");
+            match address {
+                BoundAddress::Http(addr) => server.ports.plaintext = Some(addr.port()),
+                BoundAddress::Https(addr) => server.ports.tls = Some(addr.port()),
+                BoundAddress::Unix(_) => server.ports.has_socket = true,
             }
+            server.listeners.push(listener);
         }
-        server
+        Ok(server)
     }
 
     pub fn ports(&self) -> GrpcPorts {

@@ -1,10 +1,6 @@
 //! Checks with `HTTP_PROXY` and `HTTPS_PROXY`. All servers are local, and the test resolves the names.
 
-use std::{
-    io,
-    net::{Ipv4Addr, SocketAddr},
-    sync::Arc,
-};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use api::{
     catalog::CheckStatus,
@@ -26,7 +22,7 @@ use super::{
 };
 use crate::checks::{CheckCredentials, CheckResult, DockerHost, prober::ProbeContext};
 
-/// Only the name `near.test` has an address.
+/// No name has an address.
 async fn run(probe: Probe, proxy: SocketAddr) -> CheckResult {
     let variable = |name: &str| name.starts_with("HTTP").then(|| proxy.to_string());
     let proxies = ForwardProxies::from_variables(variable);
@@ -36,10 +32,8 @@ async fn run(probe: Probe, proxy: SocketAddr) -> CheckResult {
         proxies,
         Default::default(),
     );
-    Arc::get_mut(&mut tools).unwrap().resolver = HostResolver::new(|name| match name {
-        "near.test" => Ok(vec![Ipv4Addr::LOCALHOST.into()]),
-        _ => Err(io::Error::other("unknown name")),
-    });
+    Arc::get_mut(&mut tools).unwrap().resolver =
+        HostResolver::new(|_| Err(io::Error::other("unknown name")));
     run_probe_with(probe, &tools, TEST_TIMEOUT).await
 }
 
@@ -56,21 +50,21 @@ async fn answering(status: u16) -> WebServer {
 }
 
 #[tokio::test]
-async fn check_that_works_directly_does_not_ask_the_proxy() {
+async fn check_of_a_loopback_address_does_not_ask_the_proxy() {
     let web = answering(200).await;
     let proxy = answering(403).await;
-    let url = format!("http://near.test:{}/", web.server.port());
+    let url = format!("http://127.0.0.1:{}/", web.server.port());
     assert_eq!(run(http(&url), proxy.server.address()).await.health, CheckStatus::Passing);
     assert!(proxy.requests().is_empty());
 }
 
 #[tokio::test]
-async fn error_of_the_proxy_is_shown_with_the_direct_one() {
+async fn error_of_the_proxy_names_the_proxy() {
     let proxy = answering(502).await;
     let addr = proxy.server.address();
     let output = format!(
         "HTTP GET http://far.test:81/a: 502 Bad Gateway \
-         (cannot resolve far.test: unknown name; sent to the proxy {addr}) Output: "
+         (sent to the proxy {addr}) Output: "
     );
     assert_eq!(run(http("http://far.test:81/a"), addr).await, CheckResult::critical(output));
     assert_eq!(proxy.requests()[0].head.uri, "http://far.test:81/a");

@@ -1,8 +1,9 @@
-//! Starting agents as users of Consul do: node names that are no DNS names, and systemd units with
+//! Starting agents as users of Consul do: node names that are no DNS names, ports in use, and systemd units with
 //! `Type=notify`.
 
 use std::{
     io::{BufRead, BufReader},
+    net::TcpListener,
     os::unix::net::UnixDatagram,
     process::{Command, Stdio},
 };
@@ -79,12 +80,23 @@ fn systemd_is_notified() {
     assert!(process.wait().unwrap().success());
 }
 
+#[test]
+fn an_agent_does_not_start_without_its_grpc_port() {
+    let mut cluster = Cluster::plan(&dc1(1, 0));
+    let agent = &mut cluster.agents[0];
+    let taken = TcpListener::bind((agent.host, 0)).unwrap();
+    agent.configure(json!({ "ports": { "grpc": taken.local_addr().unwrap().port() } }));
+    let config = format!("-config-file={}", agent.write_config().display());
+    let (code, _, error) = agent.run(&["agent", &config]);
+    assert!(code == Some(1) && error.contains("correct ports.grpc"), "{error}");
+}
+
 /// Returns the next message that is not a keep-alive message.
 fn next_state(systemd: &UnixDatagram) -> String {
     let mut buffer = [0; 256];
     for _ in 0..KEEP_ALIVES_MAX {
         let len = systemd.recv(&mut buffer).expect("a message within the timeout");
-        let message = String::from_utf8(buffer[..len].to_vec()).unwrap();
+        let message = str::from_utf8(&buffer[..len]).unwrap().trim_end().to_owned();
         if message != KEEP_ALIVE {
             return message;
         }

@@ -247,7 +247,7 @@ async fn snapshots_are_inspected_and_restored_into_a_rebuilt_datacenter() {
     restore_over_http(&client, &path).await;
     reject_other_files(&cluster.agents[0], cluster.dir());
     save_to_pipe(&cluster.agents[0], cluster.dir());
-    save_uncompressed(&cluster.agents[0], cluster.dir());
+    inspect_without_gzip(&cluster.agents[0], cluster.dir());
 }
 
 /// Restores a compressed file, and a snapshot in the plain format that earlier versions have saved.
@@ -274,12 +274,10 @@ fn save_to_pipe(agent: &AgentProcess, dir: &Path) {
     assert!(!pipe.is_file(), "the pipe was replaced");
 }
 
-fn save_uncompressed(agent: &AgentProcess, dir: &Path) {
-    let [compressed, plain] = ["compressed.snap", "plain.snap"].map(|name| dir.join(name));
+fn inspect_without_gzip(agent: &AgentProcess, dir: &Path) {
+    let [compressed, plain] = ["plain.snap.gz", "plain.snap"].map(|name| dir.join(name));
     run(agent, &["snapshot", "save", &compressed.display().to_string()]);
-    run(agent, &["snapshot", "save", "-uncompressed", &plain.display().to_string()]);
-    let is_gzip = |path| std::fs::read(path).unwrap().starts_with(api::rpc::snapshot::GZIP);
-    assert!(is_gzip(&compressed) && !is_gzip(&plain));
+    assert!(std::process::Command::new("gunzip").arg(compressed).status().unwrap().success());
     run(agent, &["snapshot", "inspect", &plain.display().to_string()]);
 }
 

@@ -53,12 +53,8 @@ async fn everything_follows_the_source_except_what_users_have_written() {
     source.put("/v1/catalog/register", node.to_string()).await.unwrap().ok().unwrap();
     let written_session = format!("write session {}", session(&source).await);
     let copied = "All changes are copied";
-    assert_import(
-        import(&from, &to, &["-state=unused"]),
-        0,
-        &["write key changed", &written_session, copied],
-    )
-    .await;
+    assert_import(import(&from, &to, &[]), 0, &["write key changed", &written_session, copied])
+        .await;
 
     source.kv_put("changed", "second").await.unwrap();
     source.send_with(Method::DELETE, "/v1/kv/deleted", &[], "").await.unwrap();

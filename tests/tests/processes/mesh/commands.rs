@@ -110,7 +110,7 @@ async fn import_copies_intentions_and_gateways_with_their_changes() {
     let gateway =
         json!({ "Kind": "terminating-gateway", "Name": "out", "Services": [{ "Name": "db" }] });
     source.client().put("/v1/config", gateway.to_string()).await.unwrap().ok().unwrap();
-    let import = format!("import -from={} -state=journal", source.http_addr());
+    let import = format!("import -from={}", source.http_addr());
     let report = run(target, &import);
     assert!(report.contains("certificate authority of the service mesh"), "{report}");
     for line in ["intention list", "intention get web db", "config list -kind terminating-gateway"]

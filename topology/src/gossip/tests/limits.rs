@@ -48,16 +48,12 @@ fn fail(engine: &mut GossipEngine, number: u16) {
 }
 
 #[test]
-fn a_state_without_a_sender_only_adds_nodes_that_the_certificate_is_valid_for() {
-    let state = encode_alive([record('s', 7), record('c', 8), record('c', 9)].into_iter());
-    for (node, expected) in [(Some("other"), vec!["s0"]), (None, vec!["c8", "c9", "s0"])] {
-        let node = node.map(|name| name.parse().unwrap());
-        let peer = PeerCredentials { role: NodeRole::Client, node };
-        let mut server = first_server(1, 1);
-        server.admit(secs(2.0), &peer, &state, &[], &mut Vec::new()).unwrap();
-        let names: Vec<_> = server.members().map(|member| member.profile.name.as_str()).collect();
-        assert_eq!(names, expected);
-    }
+fn a_state_without_a_sender_adds_no_nodes() {
+    let state = encode_alive([record('s', 7), record('c', 8)].into_iter());
+    let peer = PeerCredentials { role: NodeRole::Client, node: None };
+    let mut server = first_server(1, 1);
+    server.admit(secs(2.0), &peer, &state, &[], &mut Vec::new()).unwrap();
+    assert_eq!((server.members().count(), server.invalid_messages()), (1, 1));
 }
 
 #[test]

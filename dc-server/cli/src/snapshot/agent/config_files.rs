@@ -15,7 +15,7 @@ use crate::{config_text, flags::ParsedArgs};
 const BLOCK: &str = "snapshot_agent";
 
 /// Settings and their flags.
-const SETTINGS: [(&str, &str); 33] = [
+const SETTINGS: [(&str, &str); 32] = [
     ("http_addr", "http-addr"),
     ("token", "token"),
     ("datacenter", "datacenter"),
@@ -29,7 +29,6 @@ const SETTINGS: [(&str, &str); 33] = [
     ("log.syslog_facility", "syslog-facility"),
     ("snapshot.interval", "interval"),
     ("snapshot.retain", "retain"),
-    ("snapshot.uncompressed", "uncompressed"),
     ("snapshot.stale", "stale"),
     ("snapshot.service", "service"),
     ("snapshot.deregister_after", "deregister-after"),

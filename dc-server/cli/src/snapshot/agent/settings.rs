@@ -55,7 +55,6 @@ pub(super) const FLAGS: fn() -> Vec<Flag> = flags! {
     "service=name" => "Name of the registered service. The default is consul-snapshot.",
     "syslog" => "Accepted and ignored: the log is written to standard output.",
     "syslog-facility=name" => "Accepted and ignored, like -syslog.",
-    "uncompressed" => "Do not compress the files, so that version 0.3 and earlier can read them.",
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,8 +2,7 @@
 //!
 //! ```text
 //! LAN pool, WAN pool        servers of a cluster that this node knows
-//! links to live servers     members whose cluster the LAN pool does not show: they have just joined it, or
-//!                           have an earlier version
+//! links to live servers     members whose cluster the LAN pool does not show: they have just joined it
 //! links to retry_join       servers that are not members, for example because of another gossip key
 //! ```
 //!
@@ -23,12 +22,11 @@ use primitives::msgpack;
 use raft::Raft;
 use tokio::time::{Instant, sleep_until, timeout};
 use topology::{MemberProfile, NodeName, PoolMember};
-use transport::{LinkEndpoint, LinkReply, LinkRequest, LinkTarget, error::CallError};
+use transport::{LinkEndpoint, LinkRequest, LinkTarget};
 use wan_federation::Federation;
 
 use super::{
-    HAS_LOG,
-    agreement::{BOOTSTRAP, PROPOSAL_REJECTED, VoterProposal},
+    agreement::{BOOTSTRAP, VoterProposal},
     existing_cluster::{self, ClusterServer},
 };
 use crate::cluster::id;
@@ -223,26 +221,7 @@ async fn ask_server(link: &LinkEndpoint, server: &LinkTarget) -> Option<Vec<Clus
     let deadline = Instant::now() + ASK_TIMEOUT;
     let body = VoterProposal::default().encode().ok()?;
     let request = LinkRequest { kind: BOOTSTRAP, deadline, body };
-    reported_servers(server, link.call(server, request).await)
-}
-
-/// Evaluates the answer of a server. Those of earlier versions take the question for a proposal and reject
-/// it.
-fn reported_servers(
-    server: &LinkTarget,
-    reply: Result<LinkReply, CallError>,
-) -> Option<Vec<ClusterServer>> {
-    match reply {
-        Ok(reply) => msgpack::decode(&reply.body).ok(),
-        Err(CallError::Rejected { message, .. }) if message == HAS_LOG => {
-            let name = server.expect.node.clone();
-            let name = name.or_else(|| NodeName::new(server.addr.ip().to_string()).ok())?;
-            let cluster = id::UNKNOWN_ID.to_owned();
-            Some(vec![ClusterServer { name, addr: server.addr, cluster, is_alive: true }])
-        }
-        Err(CallError::Rejected { code: PROPOSAL_REJECTED, .. }) => Some(Vec::new()),
-        Err(_) => None,
-    }
+    msgpack::decode(&link.call(server, request).await.ok()?.body).ok()
 }
 
 #[cfg(test)]
@@ -255,27 +234,5 @@ mod tests {
         let (found, unresolved) = resolve_names(&names, 8301).await;
         assert_eq!(Vec::from_iter(found), ["10.0.0.1:8301".parse().unwrap()]);
         assert_eq!(unresolved, ["10.0.0.2:x"]);
-    }
-
-    #[test]
-    fn servers_of_earlier_versions_tell_whether_they_belong_to_a_cluster() {
-        let dc = "dc1".parse().unwrap();
-        let name = "s1".parse().unwrap();
-        let addr = SocketAddr::from(([10, 0, 0, 1], 8300));
-        let member = LinkTarget::server(&dc, &name, addr);
-        let rejected = |message: &str| {
-            let message = message.to_owned();
-            Err(CallError::Rejected { peer: addr, code: PROPOSAL_REJECTED, message })
-        };
-        let reported = reported_servers(&member, rejected("it already has a Raft log")).unwrap();
-        assert_eq!(reported.len(), 1);
-        assert_eq!((&reported[0].name, reported[0].addr), (&name, addr));
-        assert!(existing_cluster::find(reported, &[], 1).is_some());
-        let unknown = LinkTarget { expect: ExpectedPeer::server_of(dc), addr };
-        let reported = reported_servers(&unknown, rejected(HAS_LOG)).unwrap();
-        assert_eq!(reported[0].name.as_str(), "10.0.0.1");
-        let new = reported_servers(&member, rejected("it was started without bootstrap_expect"));
-        assert_eq!(new, Some(Vec::new()));
-        assert_eq!(reported_servers(&member, Err(CallError::Deadline { sent: true })), None);
     }
 }

@@ -17,11 +17,7 @@ use api::{
 use lan_agent::pool::LanPool;
 use parking_lot::Mutex;
 use raft::{Raft, RaftRole, ReadConsistency};
-use state::{
-    LogCommand, WriteOp,
-    catalog::CatalogPart,
-    command::support::{CommandGroup, SYNC_FAILURES_REVISION},
-};
+use state::{LogCommand, WriteOp, catalog::CatalogPart};
 use tokio::time::{Instant, timeout};
 use topology::PoolMember;
 use tracing::{info, warn};
@@ -31,7 +27,7 @@ use super::{
 };
 use crate::{
     cluster::task::{RetryLater, attempt},
-    context::{all_servers_know, retry::RetryReason},
+    context::retry::RetryReason,
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -88,11 +84,7 @@ pub fn start(
 impl NodeConfirmation {
     /// Renews a lease, as the leader. Answers `false` if no node names it.
     pub(crate) async fn renew_lease(&self, name: &Text) -> Result<Answer, RetryReason> {
-        let Shared { raft, pool, renewals, .. } = &*self.0;
-        if !all_know_marks(&pool.members()) {
-            let limitation = CommandGroup::Confirmation.limitation();
-            return Err(RpcError::Failed(format!("{limitation}: upgrade all servers first")).into());
-        }
+        let Shared { raft, renewals, .. } = &*self.0;
         raft.confirm_leadership(ReadConsistency::Lease).await?;
         let state = raft.view().load();
         let is_named = state.catalog().hosts().any(|host| host.node().value.lease() == Some(name));
@@ -123,7 +115,7 @@ impl NodeConfirmation {
         let members = pool.members();
         let lacks_marks =
             plan(&raft.view().load(), &members, &facts).iter().any(|(_, mark)| mark.is_some());
-        if lacks_marks && all_know_marks(&members) && since.elapsed() < GRACE_TIME {
+        if lacks_marks && since.elapsed() < GRACE_TIME {
             *gate = FeedGate::Closed { since };
             return Err(RpcError::NoLeader);
         }
@@ -205,18 +197,8 @@ impl Shared {
         };
         term.returned = returned_agents(&state, &members).into_iter().map(with_time).collect();
 
-        let mut marks = plan(&state, &members, &facts);
-        if !all_know_marks(&members) {
-            // Marks from before an earlier version has joined must still end.
-            let is_marked = |node: &Text| {
-                state.catalog().host(node).is_some_and(|it| it.node().value.unconfirmed.is_some())
-            };
-            marks.retain(|(node, _)| is_marked(node));
-        }
-        let mut failures = changed_sync_failures(&state, &members);
-        if !all_servers_know(&members, SYNC_FAILURES_REVISION) {
-            failures.retain(|(_, failure)| failure.is_none());
-        }
+        let marks = plan(&state, &members, &facts);
+        let failures = changed_sync_failures(&state, &members);
         drop(state);
         term.settled = (marks.is_empty() && failures.is_empty()).then_some((index, members, facts));
 
@@ -232,10 +214,6 @@ impl Shared {
         }
         Ok(())
     }
-}
-
-fn all_know_marks(members: &[PoolMember]) -> bool {
-    all_servers_know(members, 1)
 }
 
 fn log_sync_failures(failures: &[(Text, Option<SyncFailure>)]) {

@@ -14,7 +14,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use arc_swap::ArcSwap;
 use lan_agent::pool::LanPool;
 use raft::protocol::RaftNode;
-use state::command::support::CommandGroup;
 use topology::{PoolMember, member::servers_by_id};
 
 /// Finds servers by their Raft IDs.
@@ -56,13 +55,6 @@ impl RaftServerIndex {
         let servers = servers_by_id(members.iter()).into_iter().filter_map(peer).collect();
         Self { members, servers }
     }
-}
-
-/// Returns whether a server announces that it knows a group of commands; `false` if it is not in the
-/// pool.
-pub(super) fn knows_commands(members: &[PoolMember], id: u64, group: CommandGroup) -> bool {
-    let servers = servers_by_id(members);
-    servers.get(&id).is_some_and(|server| server.profile.tags.contains_key(group.tag()))
 }
 
 #[cfg(test)]
@@ -112,15 +104,5 @@ mod tests {
             members.sort_by(|a, b| a.profile.name.cmp(&b.profile.name));
             assert_eq!(found(members, 1).unwrap(), format!("{new} at 10.0.0.2:8300"));
         }
-    }
-
-    #[test]
-    fn only_servers_with_the_tag_know_a_group_of_commands() {
-        let mut members =
-            vec![member("s1", 1, 1, MemberStatus::Alive), member("s2", 2, 2, MemberStatus::Failed)];
-        members[1].profile.tags.insert("acl_commands".to_owned(), "1".to_owned());
-        let knows = |group| [1, 2, 3].map(|id| knows_commands(&members, id, group));
-        assert_eq!(knows(CommandGroup::Acl), [false, true, false]);
-        assert_eq!(knows(CommandGroup::Sessions), [false; 3]);
     }
 }

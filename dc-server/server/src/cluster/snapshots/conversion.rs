@@ -17,7 +17,6 @@ use bytes::{Buf, Bytes};
 use flate2::read::MultiGzDecoder;
 use parking_lot::Mutex;
 use state::{
-    command::support::CommandGroup,
     consul_snapshot::{self, ExportSource},
     restore::ABANDONED,
     snapshot::{SnapshotEncoder, gzip},
@@ -177,9 +176,7 @@ impl Snapshots {
         let converted = spawn_blocking(move || consul_snapshot::read(import)).await;
         let converted = converted.map_err(|error| RpcError::Failed(error.to_string()))?;
         let mut snapshot = converted.map_err(invalid)?;
-        if self.context.raft.check_support(CommandGroup::Import).is_ok() {
-            snapshot.state.mark_imported();
-        }
+        snapshot.state.mark_imported();
         let mut report = snapshot.report;
         let names = &self.context;
         let primary = names.primary.current().dc;

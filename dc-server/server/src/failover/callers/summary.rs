@@ -153,7 +153,7 @@ fn evidence(host: &CatalogHost, instance: &CatalogInstance, report: NodeReport<'
         NodeReport::Awaited => return Sampling,
         NodeReport::Missing => {
             return Missing(
-                "the agent does not report: if that lasts, check for version 0.6.0 and node:write for its token",
+                "the agent does not report: if that lasts, check that its token has node:write",
             );
         }
     };

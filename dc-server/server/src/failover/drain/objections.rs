@@ -23,8 +23,8 @@ use crate::failover::{
 /// capacity. At 50 %, the capacity that moves to a datacenter equals that datacenter's own.
 const DRAINED_USE_MIN: u8 = 50;
 
-const FIXED_CALLERS: &str =
-    "the program that registers its instances cannot move their local callers";
+const FIXED_CALLERS: &str = "the program that registers its instances cannot move their local callers; in Kubernetes, \
+     `kubectl describe service` shows the cause and the remedy";
 
 /// Returns the findings that forbid a drain of `services`, or of all services if that list is
 /// empty. Lookups that would stay despite the drain are objections, too. Accepted findings never
@@ -96,14 +96,8 @@ pub fn is_overridden(overrides: &[String], Finding { rule, subject, .. }: &Findi
 
 /// Returns why `dc` would still answer a lookup after its drain; `None` if it would not.
 fn reason_to_stay(dc: &Datacenter, caller: &CallerReport) -> Option<Reason> {
-    let answers = &caller.answers;
-    match &answers.drained {
-        Some(drained) => {
-            drained.instances.iter().any(|group| group.datacenter == *dc).then_some(drained.reason)
-        }
-        // Servers of version 0.2 only tell whether there is a policy.
-        None => (answers.uses(dc.as_str()) && !answers.policy).then_some(Reason::NoPolicy),
-    }
+    let drained = caller.answers.drained.as_ref()?;
+    drained.instances.iter().any(|group| group.datacenter == *dc).then_some(drained.reason)
 }
 
 /// Whether a running drain would be refused now.

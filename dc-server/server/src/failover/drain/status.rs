@@ -142,9 +142,7 @@ fn usage_status(drain: &DatacenterDrain, usage: &UsageByDatacenter) -> DrainStat
 fn callers(dc: &Datacenter, usage: &UsageByDatacenter) -> CallerList {
     callers_of(dc, usage).cloned().unwrap_or_else(|| {
         CallerList::unknown(match usage.get(dc) {
-            Some(Ok(_)) => format!(
-                "the leader of {dc} has not reported them yet (versions before 0.6.0 never do)"
-            ),
+            Some(Ok(_)) => format!("the leader of {dc} has not reported them yet"),
             Some(Err(_)) | None => format!("{dc} does not answer"),
         })
     })

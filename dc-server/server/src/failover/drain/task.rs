@@ -11,7 +11,6 @@ use answers::forecast::FailoverReport;
 use api::{catalog::CheckStatus, rpc::RpcError};
 use host::blocking::in_place;
 use parking_lot::Mutex;
-use state::command::support::CommandGroup;
 use tokio::time::{Instant, sleep};
 use topology::{
     Datacenter,
@@ -133,10 +132,6 @@ impl DrainCoordinator {
         memories: &Memories,
         healthy_since: Instant,
     ) -> Result<(), RpcError> {
-        if self.requests.context.raft.check_support(CommandGroup::Failover).is_err() {
-            return Ok(());
-        }
-
         let drains = view.rules().drains();
         let reported = self.federation.drains();
         let is_new = |drain: &&DatacenterDrain| {

@@ -20,7 +20,7 @@ use api::{
         operation::FederationScope,
         path_check::{
             MOVED_SERVICES_MAX, PROBES_MAX, PathAssignment, PathCheckMode, PathCheckRequest,
-            PathOutcome, PortProtocol, SCOPE_NAMES_MAX, ServicePath, ServiceScope,
+            PortProtocol, SCOPE_NAMES_MAX, ServicePath, ServiceScope,
         },
         signals::SignalRequest,
     },
@@ -100,7 +100,7 @@ impl SignalRequests {
     fn check_paths(
         &self,
         mode: PathCheckMode,
-        PathCheckRequest { node, scope, translates_wan, probes_gateways, results }: &PathCheckRequest,
+        PathCheckRequest { node, scope, translates_wan, results, .. }: &PathCheckRequest,
         access: &[RequestAccess],
     ) -> Result<Answer, RpcError> {
         if scope.services.len().max(scope.exclude.len()) > SCOPE_NAMES_MAX {
@@ -154,11 +154,7 @@ impl SignalRequests {
         };
 
         for (path, route) in table.assign(&node, addresses, now) {
-            if route.has_gateway() && !probes_gateways {
-                table.record(&node, &path, &PathOutcome::Skipped, now);
-            } else {
-                assignment.probes.push(probes::probe(&view, path, route, wan));
-            }
+            assignment.probes.push(probes::probe(&view, path, route, wan));
         }
         self.context.federation_answer(1, &assignment)
     }

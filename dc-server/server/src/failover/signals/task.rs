@@ -23,10 +23,7 @@ use api::{
     },
 };
 use parking_lot::Mutex;
-use state::{
-    caller_limits::{CallerLimit, ErrorMove, LimitChange, LimitKey, PathFailure},
-    command::support::CommandGroup,
-};
+use state::caller_limits::{CallerLimit, ErrorMove, LimitChange, LimitKey, PathFailure};
 use tokio::{task::yield_now, time::Instant};
 use topology::Datacenter;
 use tracing::warn;
@@ -126,7 +123,7 @@ impl SignalRecorder {
         let mut tick = api::poll::interval(CHECK_INTERVAL);
         loop {
             tick.tick().await;
-            if !raft.is_leader() || raft.check_support(CommandGroup::Failover).is_err() {
+            if !raft.is_leader() {
                 if memory.take().is_some() {
                     signals.clear();
                     announcements.clear();

@@ -77,7 +77,7 @@ pub struct ReplicationBatch {
     #[serde(rename = "l", default, skip_serializing_if = "std::ops::Not::not")]
     pub behind: bool,
     /// Whether the responding server answers from a mirror, and has no working connection of its
-    /// own to the mirrored datacenter. Versions before 0.5.0 do not say that.
+    /// own to the mirrored datacenter.
     #[serde(rename = "i", default, skip_serializing_if = "std::ops::Not::not")]
     pub indirect: bool,
     /// How long the response waited for changes. The state was still current that much later than

@@ -231,13 +231,6 @@ impl Candidate<'_> {
         let unknown = |text| vec![LeftBehind::new("unknown", text)];
         let holdings = match holdings {
             Ok(holdings) => holdings,
-            // The request is valid, so the datacenter does not know it.
-            Err(RpcError::Bad(_)) => {
-                return unknown(format!(
-                    "{dc} runs a version before 0.4.0: upgrade it. Until then, its auth methods issue global \
-                     tokens only while it is the primary"
-                ));
-            }
             Err(error) => return unknown(format!("what stays in {dc} is unknown: {error}")),
         };
         let global = holdings.auth_methods.iter().map(|method| LeftBehind::new("auth-method", format!(
@@ -317,12 +310,6 @@ mod tests {
             auth-method: auth method "pods" has issued global tokens, but no datacenter that answers has it: create it and its binding rules in dc2, and log in there
         "#]]
         .assert_eq(&texts(Err(RpcError::NoLeader), true, true));
-    }
-
-    #[test]
-    fn datacenter_of_an_earlier_version_is_named() {
-        let refusal = RpcError::Bad("this server does not support operation 46".to_owned());
-        assert!(texts(Err(refusal), true, true).contains("dc1 runs a version before 0.4.0"));
     }
 
     #[test]

@@ -37,13 +37,9 @@ pub(super) fn linked<'a>(
     let mut names: Vec<_> = catalog.links_of(kind, service).iter().map(|it| &it.gateway).collect();
     names.sort();
     names.dedup();
-    let follows_entry = |(host, instance): &PlacedInstance<'_>| {
+    let follows_entry = |(_, instance): &PlacedInstance<'_>| {
         let gateway = &instance.service().value;
-        // Gateways of earlier versions are also registered as a proxy of each service.
-        let as_proxy = host.instance(&format!("{}-{service}", gateway.id).into());
-        *gateway.kind == *kind
-            && gateway.linked_services().next().is_none()
-            && as_proxy.is_none_or(|it| it.service().value.connect_service().is_none())
+        *gateway.kind == *kind && gateway.linked_services().next().is_none()
     };
     names.into_iter().flat_map(|name| catalog.instances(name)).filter(follows_entry).collect()
 }

@@ -226,7 +226,7 @@ fn other_lists_are_filtered_too() {
 }
 
 #[test]
-fn earlier_versions_never_replicate_a_part_of_the_config_entries() {
+fn the_list_of_all_config_entries_only_has_the_visible_ones() {
     let view = StateView::default();
     let definition = ConfigEntryDefinition::parse(r#"{"Kind":"service-defaults","Name":"web"}"#);
     write(&view, &WriteOp::ConfigSet { definition: definition.unwrap(), cas: None });
@@ -234,8 +234,7 @@ fn earlier_versions_never_replicate_a_part_of_the_config_entries() {
     let read = |accessor, permissions| {
         engine().answer(&view.load(), &all, &authorizer(accessor, permissions))
     };
-    let denied = read(ANONYMOUS_ACCESSOR, "service:db");
-    assert!(matches!(denied, Err(RpcError::Denied(_))), "{denied:?}");
+    assert!(!body(&read(ANONYMOUS_ACCESSOR, "service:db").unwrap()).contains("web"));
     assert!(body(&read(ANONYMOUS_ACCESSOR, "service:web").unwrap()).contains("web"));
     assert!(read("a1", "service:db").unwrap().meta.filtered);
 }

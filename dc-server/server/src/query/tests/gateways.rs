@@ -119,7 +119,6 @@ fn only_linked_gateways_are_returned_and_each_one_once() {
     };
     assert_eq!(with("db", sidecar("own")), ["own", "out"]);
     assert_eq!(with("*", sidecar("own")), ["own"]);
-    assert_eq!(with("db", sidecar("out-db")), ["out-db"], "as earlier versions register it");
     assert!(with("db", gateway(json!(["mail"]))).is_empty());
     assert!(with("db", proxy("", "out", json!({}))).is_empty());
 }

@@ -4,22 +4,21 @@ use std::collections::BTreeMap;
 
 use api::{
     acl::Authorizer,
+    config_entry::ConfigEntryDefinition,
     rpc::{Operation, RecordRead, RecordWrite, RequestId},
 };
 use primitives::msgpack;
 use proptest::prelude::*;
-use state::{ChangeSet, LogCommand, ReplicatedState, WriteOp, config_entries::ConfigEntry};
+use serde_json::Value;
+use state::{
+    ChangeSet, LogCommand, ReplicatedState, WriteOp,
+    config_entries::{ConfigEntry, ConfigEntryTable},
+    record_table::StoredRecord,
+};
 use uuid::Uuid;
 
 use super::*;
 use crate::query::QueryEngine;
-
-/// The version of the primary, which determines the format of its response.
-enum PrimaryVersion {
-    Current,
-    /// Commit 03f0308, which returns a JSON list.
-    Earlier,
-}
 
 /// Applies a client's write with the given time.
 fn write(state: &mut ReplicatedState, time: u64, op: &WriteOp) {
@@ -32,33 +31,19 @@ fn apply(state: &mut ReplicatedState, command: &LogCommand) {
     state.apply(index, command, &mut ChangeSet::default()).unwrap();
 }
 
-fn answer(state: &ReplicatedState, version: &PrimaryVersion) -> (Bytes, u64) {
-    let operation = match version {
-        PrimaryVersion::Current => Operation::CONFIG_REPLICATE,
-        PrimaryVersion::Earlier => {
-            Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false })
-        }
-    };
+fn answer(state: &ReplicatedState, operation: &Operation) -> Bytes {
     let answers = QueryEngine::new("dc1".parse().unwrap());
-    let answer =
-        answers.answer(&state.clone().into(), &operation, &Authorizer::unrestricted()).unwrap();
-    (answer.body, answer.meta.index)
+    answers.answer(&state.clone().into(), operation, &Authorizer::unrestricted()).unwrap().body
 }
 
-fn plan_for(
-    primary: &ReplicatedState,
-    secondary: &ReplicatedState,
-    version: &PrimaryVersion,
-) -> SyncPlan {
-    let (body, index) = answer(primary, version);
-    let local = secondary.config_entries();
-    plan(local, TableOrigin::Copy, &parse_config_entries(local, &body, index).unwrap())
+fn plan_for(primary: &ReplicatedState, secondary: &ReplicatedState) -> SyncPlan {
+    let remote = parse(&answer(primary, &Operation::CONFIG_REPLICATE)).unwrap();
+    plan(secondary.config_entries(), TableOrigin::Copy, &remote)
 }
 
 /// Runs one round of replication. Returns the numbers of changes that were pushed and pulled.
 fn sync(primary: &mut ReplicatedState, secondary: &mut ReplicatedState) -> (usize, usize) {
-    let SyncPlan { pull: take, push: give_back } =
-        plan_for(primary, secondary, &PrimaryVersion::Current);
+    let SyncPlan { pull: take, push: give_back } = plan_for(primary, secondary);
     for changes in give_back.iter() {
         let from = "dc2".parse().unwrap();
         let changes = changes.encode();
@@ -99,7 +84,8 @@ fn delete(name: &str) -> WriteOp {
 
 /// Returns all entries as clients see them.
 fn client_view(state: &ReplicatedState) -> String {
-    String::from_utf8(answer(state, &PrimaryVersion::Earlier).0.to_vec()).unwrap()
+    let list = Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false });
+    String::from_utf8(answer(state, &list).to_vec()).unwrap()
 }
 
 /// Returns the `said` value of each entry by its name.
@@ -320,8 +306,7 @@ fn a_former_primary_does_not_delete_what_it_has_never_seen() {
     forget_deletions(&mut former);
 
     let local = former.config_entries();
-    let (body, index) = answer(&promoted, &PrimaryVersion::Current);
-    let remote = parse_config_entries(local, &body, index).unwrap();
+    let remote = parse(&answer(&promoted, &Operation::CONFIG_REPLICATE)).unwrap();
     let SyncPlan { pull, .. } = plan(local, TableOrigin::Unknown, &remote);
     assert_eq!(pull.names(), ["service-resolver/new".into()]);
 }
@@ -364,34 +349,6 @@ fn a_joining_datacenter_does_not_overwrite_entries() {
 }
 
 #[test]
-fn deletions_replicate_from_an_earlier_version_until_it_is_rebuilt() {
-    let (mut primary, mut secondary) = pair();
-    write(&mut primary, 2_000, &delete("web"));
-    write(&mut primary, 2_001, &set("db", 2));
-    let SyncPlan { pull: take, push: give_back } =
-        plan_for(&primary, &secondary, &PrimaryVersion::Earlier);
-    assert_eq!((take.changes(), give_back.changes()), (2, 0));
-    apply_pulled(&mut secondary, &take);
-    assert_eq!(client_view(&primary), client_view(&secondary));
-
-    // Entries that the primary can't take back are not deleted here either: the push comes first.
-    for rebuilt in [ReplicatedState::default(), {
-        let mut it = ReplicatedState::default();
-        write(&mut it, 3_000, &set("new", 3));
-        it
-    }] {
-        let plan = plan_for(&rebuilt, &secondary, &PrimaryVersion::Earlier);
-        assert_eq!(plan.push.changes(), 2, "{plan:?}");
-    }
-
-    write(&mut primary, 4_000, &delete("api"));
-    write(&mut primary, 4_001, &delete("db"));
-    let plan = plan_for(&primary, &secondary, &PrimaryVersion::Earlier);
-    apply_pulled(&mut secondary, &plan.pull);
-    assert!(secondary.config_entries().is_empty());
-}
-
-#[test]
 fn data_of_an_earlier_version_replicates_and_survives_a_rebuild() {
     let earlier = |state: &ReplicatedState| {
         // Their snapshots have neither change times nor deletions.
@@ -426,7 +383,6 @@ fn data_of_an_earlier_version_replicates_and_survives_a_rebuild() {
 
 #[test]
 fn an_invalid_response_changes_nothing() {
-    let (_, secondary) = pair();
     for body in [
         "",
         "null",
@@ -435,7 +391,7 @@ fn an_invalid_response_changes_nothing() {
         r#"[{"Kind":"k","Name":"n"}]"#,
         r#"[{"Kind":"k","CreateIndex":1,"ModifyIndex":1}]"#,
     ] {
-        let read = parse_config_entries(secondary.config_entries(), &body.into(), 9);
+        let read = parse(&body.into());
         assert!(read.is_err(), "{body}: {read:?}");
     }
 }
@@ -453,7 +409,7 @@ fn many_entries_are_split_into_several_commands() {
         let definition = ConfigEntryDefinition::parse(&text).unwrap();
         write(&mut primary, 2_000 + number, &WriteOp::ConfigSet { definition, cas: None });
     }
-    assert_eq!(plan_for(&primary, &secondary, &PrimaryVersion::Current).pull.iter().count(), 4);
+    assert_eq!(plan_for(&primary, &secondary).pull.iter().count(), 4);
     sync(&mut primary, &mut secondary);
     sync(&mut primary, &mut secondary);
     assert_eq!(client_view(&primary), client_view(&secondary));

@@ -42,9 +42,8 @@ fn sync(primary: &mut ReplicatedState, secondary: &mut ReplicatedState) -> (usiz
     let answers = QueryEngine::new("dc1".parse().unwrap());
     let state = primary.clone().into();
     let authorizer = Authorizer::unrestricted();
-    let Answer { meta, body, .. } = answers.answer(&state, &ACL.read(), &authorizer).unwrap();
-    let SyncPlan { pull, push } =
-        ACL.compare(secondary, TableOrigin::Copy, &body, meta.index).unwrap().plan;
+    let Answer { body, .. } = answers.answer(&state, &ACL.read(), &authorizer).unwrap();
+    let SyncPlan { pull, push } = ACL.compare(secondary, TableOrigin::Copy, &body).unwrap().plan;
     for changes in push.iter() {
         let operation = ACL.recover("dc2".parse().unwrap(), changes);
         apply(primary, None, &WriteOp::from_operation(&operation).unwrap().unwrap());

@@ -66,8 +66,7 @@ operations! {
         /// `None` for all entries of the kind.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         name: Option<Text>,
-        /// Return all entries and the deleted ones, for their replication by servers. Version 0.1.0
-        /// and earlier return only the entries.
+        /// Return all entries and the deleted ones, for their replication by servers.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         replicate: bool,
     } =>
@@ -100,7 +99,7 @@ operations! {
     /// Returns all global records and the deleted ones. Used only by servers that replicate them.
     57 AclReplicate {
         /// The caller knows the deletions between these two times, in milliseconds since 1970, so the
-        /// answer may omit them. Earlier versions ignore this and send all deletions.
+        /// answer may omit them.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         known_deletions: Option<(u64, u64)>,
     } =>

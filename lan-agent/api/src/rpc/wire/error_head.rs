@@ -19,8 +19,7 @@ pub(super) struct ErrorHead<'a> {
     /// For readers that do not know `kind`.
     #[serde(default)]
     pub(super) no_effect: bool,
-    /// When the client may retry, if the rate of requests is limited. Old versions ignore this and
-    /// report the error as busy.
+    /// When the client may retry, if the rate of requests is limited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) retry_after_ms: Option<u64>,
     /// Set if the datacenter has no server that knows the answer, because it was rebuilt.

@@ -171,7 +171,6 @@ fn selects_part(
 fn selected_capacity(answers: &Answers, dc: &Datacenter) -> f64 {
     let sizes = answers.sizes.iter().filter(|size| size.datacenter == *dc);
     let answering = answers.now.iter().filter(|group| group.datacenter == *dc);
-    // Servers of earlier versions report no sizes.
     sizes
         .map(|size| size.healthy as f64)
         .chain(answering.map(|group| group.capacity()))

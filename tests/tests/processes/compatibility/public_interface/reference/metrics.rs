@@ -45,12 +45,8 @@ fn declarations(block: &str) -> Vec<(String, String)> {
             let (_, declaration) = line.split_once(": ").expect("a declaration has one line");
             let (kind, names) = declaration.split_once(" = ").unwrap();
             let (kind, labels) = kind.split_once(" by ").unwrap_or((kind, ""));
-            let mut names = names.split('"').skip(1).step_by(2);
-            let name = names.next().unwrap();
-            let mut meaning = help.join(" ");
-            if let Some(former) = names.next() {
-                meaning += &format!(" Also exported as {}.", prometheus_name(former));
-            }
+            let name = names.split('"').nth(1).unwrap();
+            let meaning = help.join(" ");
             let names = format!("{}<br>{}", prometheus_name(name), code(name));
             found.push((name.to_owned(), row(&[&names, &kind.to_lowercase(), labels, &meaning])));
         }

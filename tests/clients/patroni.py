@@ -77,14 +77,13 @@ def find_lost(directories, acknowledged):
     """Returns the acknowledged rows that the primary does not have."""
     for directory in directories:
         try:
-            connection = connect(directory)
+            with connect(directory).cursor() as cursor:
+                cursor.execute("SELECT pg_is_in_recovery()")
+                if not cursor.fetchone()[0]:
+                    cursor.execute("SELECT * FROM written")
+                    return acknowledged - {row for (row,) in cursor}
         except psycopg2.OperationalError:
             continue  # a former primary restarts when it is rewound
-        with connection.cursor() as cursor:
-            cursor.execute("SELECT pg_is_in_recovery()")
-            if not cursor.fetchone()[0]:
-                cursor.execute("SELECT * FROM written")
-                return acknowledged - {row for (row,) in cursor}
     sys.exit("patroni.py: there is no primary")
 
 

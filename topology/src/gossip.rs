@@ -216,6 +216,8 @@ enum TimerCause {
         /// The incarnation that was suspected. The member refutes with a higher one.
         incarnation: u16,
     },
+    /// In a small LAN pool: tells a member again that it is suspected, unless it has refuted or failed.
+    SuspicionReminder { suspect: SwimIdentity, incarnation: u16 },
     /// In a large LAN pool: ends a suspicion that is refuted or has expired, or else asks the
     /// suspect and other members again.
     SuspicionCheck(SwimIdentity),
@@ -435,6 +437,9 @@ impl GossipEngine {
             TimerCause::SuspicionTimeout { suspect, incarnation } => {
                 self.end_suspicion(suspect, incarnation, out)
             }
+            TimerCause::SuspicionReminder { suspect, incarnation } => {
+                self.remind_suspect(suspect, incarnation, out)
+            }
             TimerCause::SuspicionCheck(suspect) => self.check_suspicion(suspect, out),
             TimerCause::VerificationTimeout(suspect) => self.end_verification(suspect, out),
             TimerCause::VerdictCheck(member) => self.continue_verdict(member, out),
@@ -489,6 +494,9 @@ impl GossipEngine {
                     SwimTimer::ChangeSuspectToDown { member_id, incarnation, .. },
                 ) if self.is_large() => self.start_suspicion(member_id, incarnation, out),
                 SwimEffect::Schedule(after, timer) => {
+                    if let SwimTimer::ChangeSuspectToDown { member_id, incarnation, .. } = timer {
+                        self.schedule_reminder(member_id, incarnation, out);
+                    }
                     let after = match timer {
                         SwimTimer::ProbeRandomMember(_) | SwimTimer::SendIndirectProbe { .. } => {
                             after * self.probe_factor()

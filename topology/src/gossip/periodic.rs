@@ -356,6 +356,7 @@ impl GossipEngine {
         if self.is_large() {
             return self.start_suspicion(suspect, incarnation, out);
         }
+        self.schedule_reminder(suspect, incarnation, out);
         schedule(
             self.config.path_suspicion_timeout,
             TimerCause::SuspicionTimeout { suspect, incarnation },

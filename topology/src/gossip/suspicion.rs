@@ -202,6 +202,36 @@ impl GossipEngine {
         schedule(interval.min(end - self.now), TimerCause::SuspicionCheck(suspect), out);
     }
 
+    pub(super) fn schedule_reminder(
+        &self,
+        suspect: SwimIdentity,
+        incarnation: u16,
+        out: &mut Vec<GossipOutput>,
+    ) {
+        if self.config.scope == PoolScope::Lan {
+            schedule(
+                self.config.probe_rtt,
+                TimerCause::SuspicionReminder { suspect, incarnation },
+                out,
+            );
+        }
+    }
+
+    /// Sends a suspect its suspicion, so that it can refute. In a small pool, gossip stops repeating an update within a
+    /// second. So a member that a short outage has made suspect would otherwise fail after the outage, and lose its locks.
+    pub(super) fn remind_suspect(
+        &mut self,
+        suspect: SwimIdentity,
+        incarnation: u16,
+        out: &mut Vec<GossipOutput>,
+    ) {
+        if self.is_unrefuted(suspect, incarnation) {
+            let notice = swim::suspicion_notice(self.swim.me(), suspect, incarnation);
+            self.send(suspect.addr, PacketKind::Plain, &notice, out);
+            self.schedule_reminder(suspect, incarnation, out);
+        }
+    }
+
     /// Probes a member that `accuser` suspects, and confirms the suspicion after `probe_period` if
     /// there is no answer (`end_verification`). Ignores a suspect that SWIM does not know.
     pub(super) fn verify(

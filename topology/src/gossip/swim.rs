@@ -264,6 +264,16 @@ pub(crate) fn failure_notice(from: SwimIdentity, to: SwimIdentity) -> Vec<u8> {
     postcard::to_stdvec(&header).expect("plain values can be encoded in memory")
 }
 
+/// Returns the message that tells a member that it is suspected.
+pub(crate) fn suspicion_notice(from: SwimIdentity, to: SwimIdentity, incarnation: u16) -> Vec<u8> {
+    let header =
+        foca::Header { src: from, src_incarnation: 0, dst: to, message: foca::Message::Gossip };
+    let update = new_member(to.addr, to.boot, incarnation, State::Suspect);
+    let update_count = 1_u16.to_be_bytes();
+    postcard::to_stdvec(&(header, update_count, update))
+        .expect("plain values can be encoded in memory")
+}
+
 pub(crate) fn new_member(
     addr: SocketAddr,
     boot: u64,

@@ -60,6 +60,21 @@ fn among_100_members_a_pause_of_8_seconds_is_no_failure_and_a_crash_is() {
 }
 
 #[test]
+fn two_seconds_of_silence_make_no_member_of_a_small_pool_fail() {
+    for seed in 0..100 {
+        let mut net = pool(seed, 5);
+        net.run(secs(SmallRng::seed_from_u64(seed).random_range(0.0..1.0)));
+        net.partition([addr(3), addr(4)]);
+        net.run(secs(1.0));
+        net.input(addr(0), GossipInput::PathDown(addr(3)));
+        net.run(secs(1.0));
+        net.heal();
+        net.run(secs(10.0));
+        assert_eq!(failed(&net), [0; 0], "seed {seed}");
+    }
+}
+
+#[test]
 fn a_member_that_missed_its_suspicion_rejoins_as_soon_as_it_is_marked_as_failed() {
     for config in [GossipConfig::wan(), GossipConfig::lan()] {
         let scope = config.scope;

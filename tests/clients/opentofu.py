@@ -111,6 +111,8 @@ def check_options(binary: Path, local: Node, remote: Node) -> None:
 
     register(local, "db", "critical", "critical", "critical")
     await_answering(local, "db", "dc2")
+    # Lookups move before the leader has stored the failure. No check would pass again within these milliseconds.
+    time.sleep(1)
     register(local, "db", "passing", "passing", "passing")
     time.sleep(STAY_SECONDS)
     assert answering(local, "db") == {"dc2"}, "the database has returned by itself"

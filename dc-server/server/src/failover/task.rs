@@ -130,8 +130,7 @@ impl FailoverRecorder {
     }
 
     /// Updates the counts, and marks the changed services for the share log. The leader also stores the
-    /// records of the services that may have changed and reports their moves, once all servers support the
-    /// failover commands.
+    /// records of the services that may have changed and reports their moves.
     async fn check(&mut self) -> Result<(), RpcError> {
         let now = self.failover.start.elapsed();
         let (view, mut due) = self.observe().await;

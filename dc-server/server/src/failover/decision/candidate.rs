@@ -147,6 +147,7 @@ impl<'a> Targets<'a> {
             unselected,
             normal,
             counted,
+            in_use: if is_declared { 0 } else { size::in_use(size, count) },
             has_failures: has_failures || unselected.0 < unselected.1,
             reachable: health.accepts_requests()
                 && mirror < MirrorState::Outdated

@@ -37,6 +37,8 @@ pub struct TargetStatus {
     pub normal: u64,
     /// The part of `normal` that is healthy or has failed; all of a declared size.
     pub counted: u64,
+    /// The weight of the instances that are neither starting nor spare; 0 with a declared size.
+    pub in_use: u64,
     /// Whether instances are missing for another reason than a deployment or scaling in.
     pub has_failures: bool,
     /// Whether the callers can reach the target: its datacenter accepts requests, has updated its mirror since its last
@@ -172,6 +174,11 @@ impl TargetStatus {
 
     pub fn needs_permission(&self, policy: &FailoverPolicy) -> bool {
         self.awaits_permission && policy.returns == ReturnMode::Manual
+    }
+
+    /// Returns how much the target's own callers ask. A failure just after growth does not lower it.
+    pub fn demand(&self) -> u64 {
+        self.normal.max(self.in_use)
     }
 
     /// Returns the capacity that the target has if it is intact.

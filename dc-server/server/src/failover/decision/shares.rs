@@ -242,7 +242,7 @@ impl Hold {
 impl Demand {
     fn estimate(targets: &[TargetStatus], ceilings: &[Ceiling]) -> Self {
         let mut others = vec![0.0; targets.len()];
-        let size = |target: &TargetStatus| f64::from(target.reachable) * target.normal as f64;
+        let size = |target: &TargetStatus| f64::from(target.reachable) * target.demand() as f64;
 
         // The callers of all datacenters follow the same weights.
         let weights: f64 = targets.iter().map(|target| f64::from(target.weight)).sum();
@@ -254,7 +254,7 @@ impl Demand {
 
         // Callers without instances of their own are part of the demand for which their first target is sized.
         let first = targets.iter().position(|target| target.capacity() > 0).unwrap_or(0);
-        let asked = targets[first].normal.max(1) as f64;
+        let asked = targets[first].demand().max(1) as f64;
         let own_moving = (asked * (1.0 - ceilings[first].value())).max(EPSILON);
         let mut moving = own_moving;
         for (at, target) in targets.iter().enumerate().filter(|(at, _)| *at != first) {

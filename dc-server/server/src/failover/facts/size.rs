@@ -103,6 +103,11 @@ pub(crate) fn weighted(size: TargetSize, count: InstanceCount) -> WeightedSize {
     }
 }
 
+/// Returns the weight of the instances that are neither starting nor spare. After growth, it exceeds the [`present`] size.
+pub(crate) fn in_use(size: TargetSize, count: InstanceCount) -> u64 {
+    weight_with_failed(count, (count.failed() as u64).saturating_sub(size.spare))
+}
+
 /// Returns the weight of the healthy instances and of `failed` others.
 fn weight_with_failed(count: InstanceCount, failed: u64) -> u64 {
     let failed_weight = count.total_weight - count.healthy_weight - count.starting_weight;

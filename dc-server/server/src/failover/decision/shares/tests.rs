@@ -93,6 +93,12 @@ fn moved_lookups_fill_the_other_targets_in_order() {
 }
 
 #[test]
+fn a_failure_just_after_growth_moves_the_demand_of_all_instances() {
+    let grown = TargetStatus { in_use: 20, ..target(0) };
+    assert_eq!(percents(&FailoverPolicy::default(), [grown, target(10), target(10)]), [0, 50, 50]);
+}
+
+#[test]
 fn senders_divide_the_room_of_a_target() {
     let sizes = [(0, 10), (10, 10), (0, 10), (30, 30)];
     assert_eq!(shares_of(&FailoverPolicy::default(), sizes), [0, 50, 0, 50]);

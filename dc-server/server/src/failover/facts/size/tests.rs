@@ -156,6 +156,17 @@ fn new_weights_count_once_the_size_is_complete_again() {
 }
 
 #[test]
+fn instances_that_fail_just_after_growth_stay_in_use_but_replaced_ones_do_not() {
+    let in_use_after = |numbers @ [healthy, failed, starting]: [usize; 3]| {
+        let mut target = Target::with_size(10);
+        target.after(1, [20, 0, 0]);
+        target.after(1, numbers);
+        in_use(target.size, count(healthy, failed, starting))
+    };
+    assert_eq!([[0, 20, 0], [10, 10, 5]].map(in_use_after), [20, 10]);
+}
+
+#[test]
 fn an_operator_accepts_the_healthy_instances_if_they_are_half_of_the_registered_ones() {
     let size = Target::with_size(10).size;
     let instances =

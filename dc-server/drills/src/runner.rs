@@ -233,6 +233,8 @@ impl<'a, T: FaultTarget, C: DrillClients> Runner<'a, T, C> {
                 self.run_for("link down", *down).await?;
                 self.undo(index).await?;
                 self.run_for("link up", *up).await?;
+                let pause = self.restored_at..self.now();
+                self.history.faults[index].pauses.push(pause);
                 self.target.inject(index, fault).await?;
             }
             self.run_for("link down", *down).await?;

@@ -122,6 +122,8 @@ pub struct InjectedFault {
     pub started_at: Duration,
     /// When the injection was complete.
     pub injected_at: Duration,
+    /// When a flapping link was up between two rounds.
+    pub pauses: Vec<Range<Duration>>,
     pub cleared_at: Option<Duration>,
     /// When the federation had fully recovered.
     pub recovered_at: Option<Duration>,

@@ -126,6 +126,7 @@ pub(crate) fn history() -> DrillHistory {
         datacenters: vec![dc("dc1"), dc("dc2")],
         locks: vec![lock("a", 7, 0..5)],
         faults: vec![InjectedFault {
+            pauses: Vec::new(),
             what: "kill dc2".to_owned(),
             drains_in_steps: false,
             started_at: ms(9_990),

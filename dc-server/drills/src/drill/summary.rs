@@ -210,6 +210,10 @@ fn timeline(history: &DrillHistory) -> Vec<DrillEvent> {
     };
     for fault in &history.faults {
         add(fault.started_at, EventKind::Done, "drill", fault.what.clone());
+        for pause in &fault.pauses {
+            add(pause.start, EventKind::Done, "drill", format!("paused: {}", fault.what));
+            add(pause.end, EventKind::Done, "drill", format!("resumed: {}", fault.what));
+        }
         if let Some(cleared_at) = fault.cleared_at {
             add(cleared_at, EventKind::Done, "drill", format!("cleared: {}", fault.what));
         }
@@ -455,6 +459,18 @@ fn one_series(
 mod tests {
     use super::*;
     use crate::drill::sample;
+
+    #[test]
+    fn timeline_lists_each_round_of_a_flapping_link() {
+        let mut history = sample::history();
+        let start = history.faults[0].started_at;
+        history.faults[0]
+            .pauses
+            .push(start + Duration::from_secs(1)..start + Duration::from_secs(3));
+        let done = timeline(&history).into_iter().filter(|event| event.kind == EventKind::Done);
+        let expected = ["kill dc2", "paused: kill dc2", "resumed: kill dc2", "cleared: kill dc2"];
+        assert_eq!(Vec::from_iter(done.map(|event| event.what)), expected);
+    }
 
     #[test]
     fn timeline_lists_faults_observations_and_decisions() {

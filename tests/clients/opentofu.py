@@ -111,8 +111,8 @@ def check_options(binary: Path, local: Node, remote: Node) -> None:
 
     register(local, "db", "critical", "critical", "critical")
     await_answering(local, "db", "dc2")
-    # Lookups move before the leader has stored the failure. No check would pass again within these milliseconds.
-    time.sleep(1)
+    # Lookups move at once. The leader logs the move when it has stored the failure.
+    until(lambda: "db are answered by db in dc2" in local.log.read_text(), TIMEOUT_SECONDS, 0.05, "the stored failure")
     register(local, "db", "passing", "passing", "passing")
     time.sleep(STAY_SECONDS)
     assert answering(local, "db") == {"dc2"}, "the database has returned by itself"

@@ -166,3 +166,38 @@ def autoscaler() -> str:
         cluster.kubectl("delete namespace jobs")
     settle()
     return "3, 0, 1 and 3 pods need no operator, and a Service without pods does not hold up the return of its cluster"
+
+
+def load_balancers() -> str:
+    def patch(name: str, spec: dict[str, object]) -> None:
+        DC2.kubectl(f"patch service {name} --type=merge -p '{json.dumps({'spec': spec})}'")
+
+    def wait_for_twin(ranges: str, has_node_port: bool) -> None:
+        def matches() -> bool:
+            spec = DC2.api("/api/v1/namespaces/default/services/closed-wan")["spec"]
+            found = spec["loadBalancerSourceRanges"], spec["loadBalancerClass"], "nodePort" in spec["ports"][0]
+            return found == ([ranges], "example.com/internal", has_node_port)
+
+        wait_for(f"a twin for {ranges}", matches)
+
+    def annotate(annotations: dict[str, str]) -> None:
+        DC2.kubectl(f"annotate --overwrite service closed causeway/wan-annotations='{json.dumps(annotations)}'")
+
+    DC2.create_service("closed", {"selector": "app=web", "wan": "LoadBalancer"})
+    restrictions = {"loadBalancerClass": "example.com/internal", "loadBalancerSourceRanges": ["10.1.0.0/16"]}
+    patch("closed", {"type": "LoadBalancer", **restrictions})
+    annotate({})
+    wait_for_twin("10.1.0.0/16", has_node_port=True)
+    patch("closed", {"allocateLoadBalancerNodePorts": False})
+    DC2.kubectl("""patch service closed --type=json -p '[{"op": "remove", "path": "/spec/ports/0/nodePort"}]'""")
+    wait_for_twin("10.1.0.0/16", has_node_port=False)
+
+    # The twin keeps its class, which Kubernetes would not let it lose, so further changes still arrive.
+    patch("closed", {"type": "ClusterIP", **dict.fromkeys(restrictions)})
+    annotate({"service.beta.kubernetes.io/load-balancer-source-ranges": "10.9.0.0/16"})
+    wait_for_twin("10.9.0.0/16", has_node_port=False)
+    patch("closed-wan", {"loadBalancerSourceRanges": ["0.0.0.0/0"]})
+    wait_for_twin("10.9.0.0/16", has_node_port=False)
+    DC2.kubectl("delete service closed")
+    wait_until_drainable()
+    return "the twin of a load balancer follows its restrictions, and keeps them"

@@ -436,6 +436,7 @@ SCENARIOS = (
     annotations,
     teams,
     platforms.constraints,
+    platforms.load_balancers,
     platforms.shares,
     platforms.autoscaler,
     outages.dead_controller,

@@ -6,7 +6,7 @@
 
 use crate::{
     names::{self, COMPANION_LABEL, DETACHED_LABEL, ObjectKey, SOURCE_RANGES_ANNOTATION},
-    objects::{Service, ServiceKind, ServicePort, ServiceSpec},
+    objects::{Labels, Service, ServiceKind, ServicePort, ServiceSpec},
     settings::Settings,
 };
 
@@ -43,15 +43,12 @@ pub fn last_valid(service: &Service, local: &Service) -> Option<Settings> {
 }
 
 /// Returns no load balancer until the user has stated its annotations, because clouds make it public by default.
-pub fn wan(service: &Service, settings: &Settings) -> Option<Service> {
+pub fn wan(service: &Service, settings: &Settings, existing: Option<&Service>) -> Option<Service> {
     let mut wan = companion(service, settings, wan_name(&service.metadata.key()));
     wan.spec.kind = settings.wan?;
     if wan.spec.kind == ServiceKind::LoadBalancer {
-        if !settings.wan_annotations.as_ref()?.contains_key(SOURCE_RANGES_ANNOTATION) {
-            wan.spec.load_balancer_source_ranges = source_ranges(service);
-        }
-        wan.spec.load_balancer_class.clone_from(&service.spec.load_balancer_class);
-        wan.spec.allocate_load_balancer_node_ports = service.spec.allocate_load_balancer_node_ports;
+        let existing = existing.filter(|existing| existing.spec.kind == ServiceKind::LoadBalancer);
+        restrict(&mut wan.spec, service, settings.wan_annotations.as_ref()?, existing);
     }
 
     wan.metadata.annotations = settings.wan_annotations.clone().unwrap_or_default();
@@ -60,34 +57,63 @@ pub fn wan(service: &Service, settings: &Settings) -> Option<Service> {
     Some(wan)
 }
 
+/// Makes a load balancer no more open than `service`, unless its `annotations` state other source ranges.
+fn restrict(
+    wan: &mut ServiceSpec,
+    service: &Service,
+    annotations: &Labels,
+    existing: Option<&Service>,
+) {
+    // Kubernetes drops the restrictions of a Service that stops being a load balancer.
+    let model = existing
+        .filter(|_| {
+            service.spec.kind != ServiceKind::LoadBalancer && source_ranges(service).is_empty()
+        })
+        .unwrap_or(service);
+    let stated = annotations.get(SOURCE_RANGES_ANNOTATION);
+    wan.load_balancer_source_ranges =
+        stated.map_or_else(|| source_ranges(model), |list| split_ranges(list));
+
+    let classes =
+        [service].into_iter().chain(existing).map(|service| &service.spec.load_balancer_class);
+    wan.load_balancer_class = classes.flatten().next().cloned();
+    let is_closed =
+        model.spec.allocate_load_balancer_node_ports == Some(false) && !has_node_ports(model);
+    wan.allocate_load_balancer_node_ports = Some(!is_closed);
+}
+
 fn source_ranges(Service { metadata, spec, .. }: &Service) -> Vec<String> {
     let annotation = metadata.annotations.get(SOURCE_RANGES_ANNOTATION);
     match annotation.filter(|_| spec.load_balancer_source_ranges.is_empty()) {
-        Some(list) => list
-            .split(',')
-            .map(str::trim)
-            .filter(|range| !range.is_empty())
-            .map(str::to_owned)
-            .collect(),
+        Some(list) => split_ranges(list),
         None => spec.load_balancer_source_ranges.clone(),
     }
 }
 
-/// Kubernetes does not change the class of a load balancer. If none is wanted, a cloud may have filled in its own.
+fn split_ranges(list: &str) -> Vec<String> {
+    list.split(',').map(str::trim).filter(|range| !range.is_empty()).map(str::to_owned).collect()
+}
+
+fn has_node_ports(service: &Service) -> bool {
+    service.spec.ports.iter().any(|port| port.node_port.is_some())
+}
+
+/// Kubernetes does not change the class of a load balancer, and does not release its node ports.
 pub fn needs_replacement(existing: &Service, wanted: &Service) -> bool {
-    existing.spec.kind == ServiceKind::LoadBalancer
-        && wanted.spec.load_balancer_class.is_some()
-        && existing.spec.load_balancer_class != wanted.spec.load_balancer_class
+    [existing, wanted].iter().all(|service| service.spec.kind == ServiceKind::LoadBalancer)
+        && (existing.spec.load_balancer_class != wanted.spec.load_balancer_class
+            || (wanted.spec.allocate_load_balancer_node_ports == Some(false)
+                && has_node_ports(existing)))
 }
 
 /// Compares two companions without the fields that Kubernetes fills in.
 pub fn is_current(existing: &Service, wanted: &Service) -> bool {
     let is_equal =
         |name| existing.metadata.annotations.get(name) == wanted.metadata.annotations.get(name);
-    let has_node_ports =
+    let allocates =
         |service: &Service| service.spec.allocate_load_balancer_node_ports.unwrap_or(true);
     existing.spec.kind == wanted.spec.kind
-        && has_node_ports(existing) == has_node_ports(wanted)
+        && allocates(existing) == allocates(wanted)
         && existing.spec.selector == wanted.spec.selector
         && existing.spec.publish_not_ready_addresses == wanted.spec.publish_not_ready_addresses
         && existing.spec.load_balancer_source_ranges == wanted.spec.load_balancer_source_ranges

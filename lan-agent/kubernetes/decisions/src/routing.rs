@@ -97,7 +97,9 @@ pub fn retreat(view: &ServiceView, import: &Import, rejected: &Write) -> Vec<Wri
 
 fn companion_writes(view: &ServiceView) -> Vec<Write> {
     let local = view.active().and_then(|(service, settings)| companions::local(service, settings));
-    let wan = view.active().and_then(|(service, settings)| companions::wan(service, settings));
+    let wan = view
+        .active()
+        .and_then(|(service, settings)| companions::wan(service, settings, view.wan.as_deref()));
     let writes = [(&view.local, local), (&view.wan, wan)].map(|pair| match pair {
         (Some(existing), Some(wanted))
             if view.owns(existing) && companions::needs_replacement(existing, &wanted) =>

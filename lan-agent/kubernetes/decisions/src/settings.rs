@@ -83,10 +83,12 @@ impl Settings {
         if wan.is_some() && selector.is_none() && spec.selector.is_empty() {
             return Err(SettingsError::WanWithoutSelector);
         }
-        let wan_annotations =
-            read(service, "wan-annotations", "a JSON object of strings", |text| {
-                serde_json::from_str(text).ok()
-            })?;
+        let wan_annotations = read(
+            service,
+            "wan-annotations",
+            "a JSON object of strings, with any source ranges as in 10.0.0.0/8",
+            parse_wan_annotations,
+        )?;
         let name =
             read(service, "name", "up to 63 lower-case letters, digits and dashes", |text| {
                 parse_name(text)
@@ -217,6 +219,17 @@ fn read<T>(
     let Some(text) = annotation(service, name) else { return Ok(None) };
     let invalid = || SettingsError::Invalid { annotation: name, value: text.into(), expected };
     parse(text).map(Some).ok_or_else(invalid)
+}
+
+/// Empty source ranges would open the load balancer to everyone, and Kubernetes rejects invalid ones.
+fn parse_wan_annotations(text: &str) -> Option<Labels> {
+    let annotations: Labels = serde_json::from_str(text).ok()?;
+    let is_valid =
+        |list: &String| list.split(',').all(|range| range.trim().parse::<ipnet::IpNet>().is_ok());
+    annotations
+        .get(crate::names::SOURCE_RANGES_ANNOTATION)
+        .is_none_or(is_valid)
+        .then_some(annotations)
 }
 
 fn parse_name(text: &str) -> Option<String> {

@@ -154,7 +154,8 @@ impl Fixture {
                 "delete slice"
             }
             Write::ApplyCompanion(mut companion) => {
-                companion.spec.ports[0].node_port = Some(30080);
+                let allocates = companion.spec.allocate_load_balancer_node_ports.unwrap_or(true);
+                companion.spec.ports[0].node_port = allocates.then_some(30080);
                 self.cluster.update_services(Change::Applied(*companion));
                 "apply companion"
             }
@@ -396,6 +397,48 @@ fn a_load_balancer_inherits_the_other_restrictions() {
     assert_eq!(spec["loadBalancerSourceRanges"], json!(["10.1.0.0/16", "10.2.0.0/16"]));
     assert_eq!(spec["loadBalancerClass"], "internal");
     assert_eq!(spec["allocateLoadBalancerNodePorts"], false);
+
+    fixture.service.metadata.annotations.remove(crate::names::SOURCE_RANGES_ANNOTATION);
+    fixture.service.spec.load_balancer_class = None;
+    fixture.service.spec.allocate_load_balancer_node_ports = None;
+    fixture.step(&[]);
+    assert_eq!(json!(fixture.view().wan.unwrap().spec), spec, "a ClusterIP has nothing to inherit");
+}
+
+#[test]
+fn only_valid_stated_source_ranges_replace_the_inherited_ones() {
+    let mut fixture = Fixture::new();
+    fixture.service.spec.load_balancer_source_ranges = vec!["10.1.0.0/16".into()];
+    fixture.annotate("wan", "LoadBalancer");
+    fixture.annotate("wan-annotations", "{}");
+    fixture.step(&[]);
+    for (stated, expected) in
+        [("", "10.1.0.0/16"), ("10.4.1.0/33", "10.1.0.0/16"), ("10.9.0.0/16", "10.9.0.0/16")]
+    {
+        let annotations = json!({crate::names::SOURCE_RANGES_ANNOTATION: stated});
+        fixture.annotate("wan-annotations", &annotations.to_string());
+        fixture.step(&[]);
+        assert_eq!(
+            fixture.view().wan.unwrap().spec.load_balancer_source_ranges,
+            [expected],
+            "{stated}"
+        );
+        assert_eq!(fixture.view().warnings.is_empty(), stated == expected, "{stated}");
+    }
+}
+
+#[test]
+fn a_load_balancer_is_replaced_to_release_its_node_ports() {
+    let mut fixture = Fixture::new();
+    fixture.annotate("wan", "LoadBalancer");
+    fixture.annotate("wan-annotations", "{}");
+    fixture.step(&[]);
+    let mut existing = Service::clone(&fixture.view().wan.unwrap());
+    existing.spec.ports[0].node_port = Some(30_000);
+    let mut wanted = existing.clone();
+    assert!(!crate::companions::needs_replacement(&existing, &wanted));
+    wanted.spec.allocate_load_balancer_node_ports = Some(false);
+    assert!(crate::companions::needs_replacement(&existing, &wanted));
 }
 
 #[test]

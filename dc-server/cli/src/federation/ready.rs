@@ -39,13 +39,13 @@ pub(crate) const ACCEPT: CliCommand = CliCommand {
     about: "Accept that something fails with a datacenter",
     usage: "[options] DATACENTER",
     arguments: ArgumentCount::One,
-    help: "Accepts a finding of \"federation ready\" for good. It is still shown, but no longer makes\n\
+    help: "Accepts a finding of \"federation ready\". It is still shown, but no longer makes\n\
            the answer no, and does not hold up drains.\n\n    \
            $ % federation accept -finding=nowhere:batch -reason=\"can wait a day\" dc2\n    \
            $ % federation accept -finding=nowhere:batch -undo dc2",
     flags: flags! {
         "finding=name" => "The rule and the subject: nowhere:SERVICE, capacity:SERVICE, path:SERVICE, \
-                           errors:SERVICE, unconfirmed:SERVICE, egress:DATACENTER/NAMESPACE, dependency:KIND or \
+                           errors:SERVICE, unconfirmed:SERVICE, egress:DATACENTER/NAMESPACE@FINGERPRINT, dependency:KIND or \
                            majority:DATACENTER. \
                            For callers: caller:SERVICE, caller:SERVICE@NODE or caller:*@NODE; NODE can be an IP address.",
         "reason=text" => "Why it is accepted. Required.",

@@ -24,7 +24,7 @@ use crate::failover::{
 const DRAINED_USE_MIN: u8 = 50;
 
 const FIXED_CALLERS: &str = "the program that registers its instances cannot move their local callers; in Kubernetes, \
-     `kubectl describe service` shows the cause and the remedy";
+     `kubectl events -A --types=Warning` shows the cause and the remedy";
 
 /// Returns the findings that forbid a drain of `services`, or of all services if that list is
 /// empty. Lookups that would stay despite the drain are objections, too. Accepted findings never

@@ -416,7 +416,7 @@ fn accept(
     else {
         return Err(
             "name a finding as nowhere:SERVICE, capacity:SERVICE, path:SERVICE, errors:SERVICE, \
-                    unconfirmed:SERVICE, caller:SERVICE@NODE, egress:DATACENTER/NAMESPACE, \
+                    unconfirmed:SERVICE, caller:SERVICE@NODE, egress:DATACENTER/NAMESPACE@FINGERPRINT, \
                     dependency:KIND or majority:DATACENTER"
                 .to_owned(),
         );

@@ -41,7 +41,7 @@ pub(super) fn check_subject(subject: &str, policies: &EgressPolicies) -> Result<
         return Ok(());
     }
     Err(format!(
-        "no egress policies are listed as {subject:?}: copy the name from `causeway federation ready`"
+        "no egress policies are listed as {subject:?}: write egress: before the name that `causeway federation ready` shows"
     ))
 }
 

@@ -110,9 +110,7 @@ impl Forwarder {
         if let Some(remote) = reachable {
             let missed_heartbeat = attempt.missed_heartbeat.clone();
             let limiter = &remote.limiters.direct;
-            let hedges = Some(&*remote.limiters.hedges);
-            let direct =
-                attempt.ask_datacenter(limiter, hedges, ServerSelection::Suitable(requirement));
+            let direct = attempt.ask_datacenter(limiter, ServerSelection::Suitable(requirement));
             let step = detours.run_alongside(direct, &missed_heartbeat, remote, requirement).await;
             if let ControlFlow::Break(result) = step {
                 return result;
@@ -133,9 +131,8 @@ impl Forwarder {
         }
 
         if let Some(remote) = reachable {
-            let step = attempt
-                .ask_datacenter(&remote.limiters.direct, None, ServerSelection::Remaining)
-                .await;
+            let step =
+                attempt.ask_datacenter(&remote.limiters.direct, ServerSelection::Remaining).await;
             if let ControlFlow::Break(result) = step {
                 return result.map(|answer| self.forwarded(&envelope, None, answer));
             }

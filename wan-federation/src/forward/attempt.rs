@@ -14,10 +14,7 @@ use transport::{error::CallEffect, progress};
 
 use crate::{
     BoxedFuture,
-    protocol::{
-        REFUSED_KIND, REFUSED_LEADERLESS, REFUSED_RELAY, REFUSED_RELAY_DATACENTER,
-        REFUSED_UNAVAILABLE,
-    },
+    protocol::{REFUSED_LEADERLESS, REFUSED_RELAY, REFUSED_RELAY_DATACENTER, REFUSED_UNAVAILABLE},
     routing::{ranking::ServerReachability, table::RemoteServer},
 };
 
@@ -71,8 +68,7 @@ impl RetryTarget {
             (ForwardAction::Relay, REFUSED_RELAY_DATACENTER) => Self::Datacenter,
             (_, REFUSED_UNAVAILABLE)
             | (ForwardAction::Answer, REFUSED_LEADERLESS)
-            // A server of an older version does not know this kind of request.
-            | (ForwardAction::Relay, REFUSED_RELAY | REFUSED_KIND) => Self::Server,
+            | (ForwardAction::Relay, REFUSED_RELAY) => Self::Server,
             _ => Self::None,
         }
     }

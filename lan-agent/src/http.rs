@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! listen (TCP, TLS, socket files)
-//!   `-> serve (limits, timeouts) -> response_cache -> routes (path, method)
+//!   `-> serve (limits, timeouts) -> routes (path, method)
 //!         -> endpoint (rules, access) -> handler -> reply (headers, gzip)
 //! ```
 //!
@@ -50,7 +50,6 @@ mod query;
 mod query_params;
 mod reply;
 mod request_body;
-mod response_cache;
 mod routes;
 mod serve;
 mod serves;

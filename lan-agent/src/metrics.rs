@@ -13,8 +13,6 @@ series! {
         http_refused: Counter = "causeway.http.refused",
         /// HTTP requests with status 500 or above: server errors.
         http_failed: Counter = "causeway.http.failed",
-        /// Reads that a server has answered with the response to an equal request.
-        http_repeated: Counter = "causeway.http.repeated",
         /// Time to answer an HTTP request in seconds, excluding blocking queries.
         http_seconds: Histogram = "causeway.http.seconds",
         /// Open HTTP connections.

@@ -22,7 +22,6 @@
 mod handlers;
 pub mod link_service;
 mod load;
-mod receipt;
 mod record_access;
 mod remote;
 pub mod server_agent;

@@ -36,7 +36,6 @@ use super::{
     query_params::{QueryParams, decode_path},
     reply::{ApiReply, ApiResult, IndexHeader},
     request_body::BodyReceiver,
-    response_cache::{ResponseSource, WantedSource},
     rules::{AccessRules, HttpLimits, PeerAddress},
     tree_reads::{self, TreeReads},
     union::{DatacenterSelection, parse_index_vector},
@@ -262,21 +261,6 @@ impl RequestContext {
     ) -> Result<T, RequestError> {
         let client = self.peer().map(PeerAddress::key);
         Ok(self.state.long_work.run(&client, work).await.map_err(RpcError::from)?)
-    }
-
-    /// Declares that the response only depends on the request and on this read, which follows.
-    pub(super) fn permit_repetition(&self, read: impl FnOnce() -> Operation) {
-        if let Some(WantedSource(source)) = self.parts.extensions.get()
-            && let Ok(options @ RequestOptions { datacenters: None, cached: None, .. }) =
-                self.options()
-            && let Some(server) = self.agent.rpc_client.server()
-        {
-            let uses_default = options.token.is_empty();
-            let request = options.into_request(self, read());
-            let default_token = uses_default.then(|| request.token.clone());
-            *source.lock() =
-                server.receipt(request).map(|receipt| ResponseSource { receipt, default_token });
-        }
     }
 
     /// Sends an operation with the options of the request, which may include blocking.

@@ -37,7 +37,6 @@ pub(super) async fn get(cx: RequestContext) -> ApiResult {
     };
     let raw = matches!(operation, Operation::Read(RecordRead::KvGet { raw: true, .. }));
     let lists_all_keys = matches!(&operation, Operation::Read(RecordRead::KvKeys { prefix, .. }) if prefix.is_empty());
-    cx.permit_repetition(|| operation.clone());
     let mut answer = cx.read(operation).await?;
     if lists_all_keys && answer.outcome == AnswerOutcome::Absent {
         // As in Consul, only prefixes can be missing.

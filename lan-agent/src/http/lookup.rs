@@ -8,7 +8,7 @@ use api::{
     },
     filter::{Filter, FilterSchema},
     gateway_mode::GatewayMode,
-    rpc::{Operation, RpcError},
+    rpc::RpcError,
 };
 use axum::http::{HeaderName, HeaderValue, header::AGE};
 use primitives::boolean;
@@ -162,7 +162,6 @@ async fn answer_selected(
         return Ok(with_cache_miss(union::reply(cx.look_up_union(lookup).await?), cx));
     }
     lookup.selection.catalog_failover = has_catalog_failover(cx, &lookup)? && !is_of_peer;
-    cx.permit_repetition(|| Operation::Lookup(lookup.clone()));
     run_lookup(cx, lookup, cache).await
 }
 

@@ -20,7 +20,7 @@ use certs::{
 use client::exchange::IoStream;
 use futures::{
     FutureExt,
-    future::{BoxFuture, Either, ready},
+    future::{BoxFuture, ready},
 };
 use host::{
     connection_activity::{ConnectionActivity, ResponseBody},
@@ -53,7 +53,6 @@ use super::{
     context::{HttpState, RemoteDatacenter},
     listen::{BoundAddress, HttpBindError, HttpListener, IncomingConnection},
     origin::OriginRules,
-    response_cache::ResponseCache,
     routes,
     rules::PeerAddress,
     stall::StallTimeoutStream,
@@ -115,7 +114,6 @@ struct HttpServer {
     agent: Arc<Agent>,
     endpoints: Endpoints,
     router: Router,
-    responses: Option<Arc<ResponseCache>>,
     connections: Arc<ConnectionLimiter>,
     connections_per_client_max: AdjustableLimit,
     head_len_max: usize,
@@ -169,17 +167,14 @@ pub fn bind(
     let bounds = config.bounds.capped();
     let origins = OriginRules::new(&agent, &headers, domains, &places);
     let state = HttpState::new(agent.clone(), rules, origins, bounds);
-    let (router, responses) = match endpoints {
-        Endpoints::All => {
-            (routes::router(state, headers.into(), pages), ResponseCache::new(&agent))
-        }
-        Endpoints::HealthUrl => (routes::health_url_router(state), None),
+    let router = match endpoints {
+        Endpoints::All => routes::router(state, headers.into(), pages),
+        Endpoints::HealthUrl => routes::health_url_router(state),
     };
     let woken = WakeQueue::new(CONNECTION_TURNS);
     let server = Arc::new(HttpServer {
         endpoints,
         router,
-        responses,
         connections: ConnectionLimiter::new(
             config.connections_max.unwrap_or_else(limits::http_connections),
             agent.metrics.http_connections.clone(),
@@ -362,14 +357,12 @@ async fn tls_handshake(
 async fn serve_connection(server: Arc<HttpServer>, stream: Box<dyn IoStream>, caller: Caller) {
     let stream = StallTimeoutStream::new(stream, STALL_TIMEOUT);
     let activity = ConnectionActivity::new();
-    let router = Arc::new(TowerToHyperService::new(server.router.clone()));
-    let responses = server.responses.clone().filter(|_| caller.remote.is_none());
+    let router = TowerToHyperService::new(server.router.clone());
     let peer = caller.peer.clone();
     let service = ConnectionService {
         router,
-        responses,
         head_len_max: server.head_len_max,
-        caller: Arc::new(caller),
+        caller,
         activity: activity.clone(),
         woken_queries: server.woken_queries.clone(),
     };
@@ -404,10 +397,9 @@ async fn serve_connection(server: Arc<HttpServer>, stream: Box<dyn IoStream>, ca
 
 /// Handles the requests of one connection.
 struct ConnectionService {
-    router: Arc<TowerToHyperService<Router>>,
-    responses: Option<Arc<ResponseCache>>,
+    router: TowerToHyperService<Router>,
     head_len_max: usize,
-    caller: Arc<Caller>,
+    caller: Caller,
     activity: Arc<ConnectionActivity>,
     woken_queries: WakeQueue,
 }
@@ -433,21 +425,13 @@ impl Service<Request<Body>> for ConnectionService {
         let mut parameters = request.uri().query().unwrap_or_default().split('&');
         let is_blocking = parameters.any(|parameter| parameter.starts_with("index="));
 
-        let router = self.router.clone();
-        let caller = self.caller.clone();
-        let route = move |mut request: Request<Body>| {
-            request.extensions_mut().insert(caller.peer.clone());
-            if let Some(remote) = &caller.remote {
-                request.extensions_mut().insert(remote.clone());
-            }
-            router.call(request).map(|Ok(response)| response)
-        };
-        let answering = match &self.responses {
-            Some(responses) => responses.answer(request, route),
-            None => Either::Left(route(request)),
-        };
+        request.extensions_mut().insert(self.caller.peer.clone());
+        if let Some(remote) = &self.caller.remote {
+            request.extensions_mut().insert(remote.clone());
+        }
+        let routed = self.router.call(request);
         let answering =
-            Box::pin(answering.map(|response| Ok(response.map(|body| exchange.respond(body)))));
+            Box::pin(routed.map(|Ok(response)| Ok(response.map(|body| exchange.respond(body)))));
         if is_blocking { Box::pin(self.woken_queries.run(answering)) } else { answering }
     }
 }
@@ -568,10 +552,9 @@ mod tests {
         for path in ["/list?stale&index=7"; QUERIES].into_iter().chain(["/key"]) {
             let peer = PeerAddress::Addr(([127, 0, 0, 1], 1).into());
             let service = ConnectionService {
-                router: Arc::new(TowerToHyperService::new(router.clone())),
-                responses: None,
+                router: TowerToHyperService::new(router.clone()),
                 head_len_max: HEAD_LEN_MAX,
-                caller: Arc::new(Caller { peer, remote: None, confirmation: Default::default() }),
+                caller: Caller { peer, remote: None, confirmation: Default::default() },
                 activity: ConnectionActivity::new(),
                 woken_queries: woken_queries.clone(),
             };

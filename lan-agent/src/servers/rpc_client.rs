@@ -1,7 +1,7 @@
 //! The interface between an agent and the servers. Server agents call themselves, client agents use
 //! links.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc};
 
 use api::{
     acl::{Authorizer, Secret},
@@ -44,28 +44,10 @@ pub trait RpcClient: Send + Sync + 'static {
     }
 }
 
-/// Tells whether a read would still get the same answer, without reading.
-pub trait ReadReceipt: Send + Sync {
-    /// Returns [`api::rpc::AnswerMeta::last_contact`] if so.
-    fn check(&self) -> Option<Duration>;
-
-    /// For consistent reads: what has to succeed before the check.
-    fn confirmation(&self) -> Option<SendFuture<bool>>;
-
-    /// Counts a request that the earlier answer has served.
-    fn count(&self);
-}
-
 /// Server functions used by the agent's HTTP interface, in addition to requests.
 pub trait ServerControl: Send + Sync {
     /// Returns what a token permits. Fails if it does not exist.
     fn authorizer(&self, secret: &Secret) -> SendFuture<Result<Arc<Authorizer>, RpcError>>;
-
-    /// Returns a receipt for the answer that a read would get now. `None` unless it only depends on the
-    /// replicated state of this server, and on one of its mirrors.
-    fn receipt(&self, _request: RpcRequest) -> Option<Box<dyn ReadReceipt>> {
-        None
-    }
 
     /// Returns the members of the WAN pool, sorted by name. Names have the form `node.dc`.
     fn wan_members(&self) -> Vec<PoolMember>;

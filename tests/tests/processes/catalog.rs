@@ -1,6 +1,6 @@
 //! The catalog: registrations, and the queries that read it.
 
 mod blocking_queries;
+mod lost_quorum;
 mod prepared_queries;
 mod registration;
-mod repeated_reads;

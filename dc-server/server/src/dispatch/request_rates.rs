@@ -155,10 +155,6 @@ impl RequestLimiter {
         self.0.limits.store(Arc::new(limits));
     }
 
-    pub(super) fn limits_reads(&self) -> bool {
-        self.0.limits.load().reads.is_some()
-    }
-
     /// Counts a request. Fails with [`RpcError::RateLimited`] if it must not be handled.
     pub fn admit(&self, request: &RpcRequest, now: Instant) -> Result<(), RpcError> {
         let limits = self.0.limits.load();

@@ -14,7 +14,7 @@ use lan_agent::{
     pool::LanPool,
     servers::{
         fallback::FALLBACK_REQUEST,
-        rpc_client::{ReadReceipt, RpcClient, ServerControl},
+        rpc_client::{RpcClient, ServerControl},
         server_status::{Reachability, ServerStatus},
     },
 };
@@ -128,10 +128,6 @@ pub fn watch_leader(
 impl ServerControl for ServerAgent {
     fn authorizer(&self, secret: &Secret) -> SendFuture<Result<Arc<Authorizer>, RpcError>> {
         Box::pin(std::future::ready(self.dispatch.context.authorizer(secret)))
-    }
-
-    fn receipt(&self, request: RpcRequest) -> Option<Box<dyn ReadReceipt>> {
-        Some(Box::new(self.dispatch.receipt(request)?))
     }
 
     fn wan_members(&self) -> Vec<PoolMember> {

@@ -187,16 +187,6 @@ impl Usage {
         }
     }
 
-    /// Records a repeated read from the mirror of `dc` whose answer has not changed. It only counts
-    /// for uses that are already in the table, and never adds one.
-    pub fn record_repetition(&self, dc: &Datacenter, operation: &Operation) {
-        for used in RemoteUse::of(dc, operation) {
-            if self.uses.lock().contains(&used) {
-                self.record(used);
-            }
-        }
-    }
-
     fn record(&self, used: RemoteUse) {
         let is_new_dependency = self.uses.lock().record(used, Instant::now());
         self.version.fetch_add(u64::from(is_new_dependency), Relaxed);

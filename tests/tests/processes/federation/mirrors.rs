@@ -398,22 +398,6 @@ async fn mirror_skips_a_lagging_nearest_server() {
     assert!(found.text().contains("10.9.0.2"), "{}", found.text());
 }
 
-async fn repeated_responses(server: &Client) -> u64 {
-    let metrics = server.get("/v1/agent/metrics?format=prometheus").await.unwrap().text();
-    let value = metrics.lines().find_map(|line| line.strip_prefix("causeway_http_repeated "));
-    value.unwrap().parse().unwrap()
-}
-
-/// Repeats a read until the response cache of a server answers it, and returns that response.
-async fn repeat_until_cached(server: &Client, path: &str) -> Response {
-    until(timeouts::CHANGE, "the response is repeated", async || {
-        let before = repeated_responses(server).await;
-        let response = get(server, path).await?;
-        if repeated_responses(server).await > before { Ok(response) } else { Err(response.text()) }
-    })
-    .await
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repeated_read_follows_the_mirror_and_its_age() {
     let mut cluster = start(1).await;
@@ -423,7 +407,7 @@ async fn a_repeated_read_follows_the_mirror_and_its_age() {
     for address in ["10.0.0.1", "10.0.0.2"] {
         register(&source, address).await;
         let expected = wait_for_mirror(&server, &source, WEB).await;
-        let repeated = repeat_until_cached(&server, &path).await;
+        let repeated = get(&server, &path).await.unwrap();
         assert!(is_mirrored(&repeated));
         assert_eq!((repeated.index(), &repeated.body), (expected.index(), &expected.body));
     }

@@ -119,10 +119,6 @@ impl RemoteUseTable {
             + self.lock_sessions.extract_if(|used, end| leaves(used, end)).count()
     }
 
-    pub(super) fn contains(&self, used: &RemoteUse) -> bool {
-        self.uses.contains_key(used)
-    }
-
     /// Returns the uses that have had enough requests to count, and when they expire.
     pub(super) fn dependencies(&self) -> impl Iterator<Item = (&RemoteUse, &Instant)> {
         let counted =

@@ -33,17 +33,6 @@ fn names(usage: &Usage) -> Vec<String> {
     usage.report().uses.iter().map(|used| used.name.to_string()).collect()
 }
 
-#[tokio::test]
-async fn cached_responses_count_only_after_a_request_that_has_counted() {
-    let usage = Usage::default();
-    usage.record_request(&dc2(), &get("a"), &found());
-    for _ in 0..REQUESTS_MIN {
-        usage.record_repetition(&dc2(), &get("a"));
-        usage.record_repetition(&dc2(), &get("b"));
-    }
-    assert_eq!(names(&usage), ["a"]);
-}
-
 #[tokio::test(start_paused = true)]
 async fn repeated_requests_are_dependencies_for_an_hour() {
     let usage = Usage::default();

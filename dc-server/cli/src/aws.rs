@@ -1,7 +1,7 @@
 //! Client of Amazon Web Services, for snapshots in S3 and for auto-join.
 //!
 //! ```text
-//! S3, discovery (EC2, ECS) ──▶ AwsClient ──▶ credentials ──▶ signature ──▶ http, with retries
+//! S3, discovery (EC2, ECS) ──▶ AwsClient ──▶ reqsign: credentials, signature ──▶ http, with retries
 //! ```
 //!
 //! Errors contain neither keys nor tokens.
@@ -13,22 +13,17 @@ pub(crate) mod http;
 pub(crate) mod xml;
 
 mod endpoint;
-mod metadata;
-mod signature;
+mod library;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use parking_lot::Mutex;
-use time::OffsetDateTime;
-use tokio::time::Instant;
+use reqsign_aws_v4::{Credential, RequestSigner};
+use reqsign_core::Signer;
 
 use self::{
-    credentials::Credentials,
+    credentials::{CredentialSources, Credentials},
     http::{AwsRequest, AwsResponse},
 };
-
-/// AWS provides new credentials of a role at least five minutes before the old ones expire.
-const CREDENTIALS_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// Environment variables, which configure all clients of AWS in the same way. Never printed.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
@@ -38,10 +33,8 @@ pub struct AwsEnvironment(pub BTreeMap<String, String>);
 /// Sends signed requests to one service.
 pub(crate) struct AwsClient {
     environment: AwsEnvironment,
-    service: &'static str,
-    region: String,
-    configured: Option<Credentials>,
-    cached: Mutex<Option<(Instant, Credentials)>>,
+    /// Caches the credentials until shortly before they expire.
+    signer: Signer<Credential>,
 }
 
 impl AwsEnvironment {
@@ -62,32 +55,20 @@ impl AwsClient {
     /// Without `configured` credentials, the client searches for some.
     pub(crate) fn new(
         environment: AwsEnvironment,
-        service: &'static str,
-        region: String,
+        service: &str,
+        region: &str,
         configured: Option<Credentials>,
     ) -> Self {
-        Self { environment, service, region, configured, cached: Mutex::default() }
+        let sources = CredentialSources::new(&environment, region, configured);
+        let signer = RequestSigner::new(service, region);
+        Self { signer: Signer::new(environment.local_context(), sources, signer), environment }
     }
 
     /// Sends a request, and repeats it after temporary errors.
-    pub(crate) async fn send(&self, request: AwsRequest) -> anyhow::Result<AwsResponse> {
-        let credentials = self.credentials().await?;
-        let signed = || {
-            let now = OffsetDateTime::now_utc();
-            signature::sign(request.clone(), &credentials, (&self.region, self.service), now)
-        };
-        http::send_with_retries(&self.environment, signed, credentials.token.as_deref()).await
-    }
-
-    async fn credentials(&self) -> anyhow::Result<Credentials> {
-        let cached =
-            self.cached.lock().clone().filter(|(at, _)| at.elapsed() < CREDENTIALS_AGE_MAX);
-        if let Some(known) = self.configured.clone().or(cached.map(|(_, cached)| cached)) {
-            return Ok(known);
-        }
-        let found = credentials::find(&self.environment, &self.region).await?;
-        *self.cached.lock() = Some((Instant::now(), found.clone()));
-        Ok(found)
+    pub(crate) async fn send(&self, mut request: AwsRequest) -> anyhow::Result<AwsResponse> {
+        request.sign_body()?;
+        self.signer.sign(&mut request.head, None).await?;
+        request.send_with_retries(&self.environment).await?.successful(&request)
     }
 }
 

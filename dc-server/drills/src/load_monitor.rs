@@ -29,7 +29,7 @@ use crate::drill::machine_load::{LoadSample, MachineLoad, ResourceUse};
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Linux reports processor times in hundredths of a second, on all supported architectures.
-const SYSTEM: ExplicitSystemInfo = ExplicitSystemInfo {
+pub(crate) const SYSTEM: ExplicitSystemInfo = ExplicitSystemInfo {
     boot_time_secs: 0,
     ticks_per_second: 100,
     page_size: 4096,

@@ -18,7 +18,6 @@ mod large;
 mod lookup;
 mod mesh;
 mod reads;
-pub mod recent_bodies;
 mod records;
 mod size;
 mod stored_records;

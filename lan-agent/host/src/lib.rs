@@ -11,13 +11,13 @@
 //! process_limits        open files and file sizes
 //! connection_slots      limits the connections of a listener
 //! connection_activity   notices idle and stalled HTTP connections
-//! cache_table           a lock-free cache with a limit on its size
+//! byte_cache            a cache with a limit on its size
 //! ```
 //!
 //! The crate knows neither the agent nor its API, so a change to those does not rebuild its other users.
 
 pub mod blocking;
-pub mod cache_table;
+pub mod byte_cache;
 pub mod connection_activity;
 pub mod connection_slots;
 pub mod files;

@@ -28,7 +28,7 @@ use hyper::{
 use primitives::duration;
 use tokio::time::{Instant, timeout_at};
 
-use self::url::{Scheme, Url, without_password};
+use self::url::{Url, without_password};
 use super::{CheckResult, output::OutputTail, prober::ProbeContext, tls::AlpnOffer};
 
 /// Default `User-Agent`. Some servers recognise Consul's.
@@ -164,7 +164,7 @@ impl PreparedRequest {
 
     /// Sends it over a new connection. A reply that came from a proxy has its [`Forwarding`] as an extension.
     async fn send(&self, tls: &CheckTlsOptions, tools: &ProbeContext) -> Result<HttpReply, String> {
-        if self.url.scheme == Scheme::Http {
+        if !self.url.uses_tls {
             let routed = tools.route(&self.url.target, Traffic::PlainHttp).await?;
             return self.send_plain(routed).await;
         }

@@ -12,22 +12,18 @@ use api::{
     rpc::{Answer, RpcError},
 };
 use bytes::Bytes;
-use host::cache_table::{CacheEntry, CacheTable};
+use host::byte_cache::{ByteCache, byte_cache};
 use topology::Datacenter;
 
 use super::records::LookupRecords;
 
-/// Far more than the names that the applications of a machine look up.
-const ENTRIES_MAX: usize = 1024;
-
 /// Most bytes of all bodies. The decoded records take about the same again.
 const BYTES_MAX: usize = 16 * 1024 * 1024;
 
-pub(super) struct DecodeCache(CacheTable<DecodedBody>);
+pub(super) struct DecodeCache(ByteCache<(Option<Datacenter>, CatalogLookup), DecodedBody>);
 
+#[derive(Clone)]
 struct DecodedBody {
-    dc: Option<Datacenter>,
-    lookup: CatalogLookup,
     body: Bytes,
     found: Arc<LookupRecords>,
 }
@@ -40,36 +36,14 @@ impl DecodeCache {
         lookup: &CatalogLookup,
         Answer { body, meta, .. }: Answer,
     ) -> Result<Arc<LookupRecords>, RpcError> {
-        let if_unchanged =
-            |entry: &DecodedBody| same_bytes(&entry.body, &body).then(|| entry.found.clone());
-        if let Some(found) = self.0.get(&(dc, lookup), if_unchanged) {
-            return Ok(found);
+        let key = (dc.cloned(), lookup.clone());
+        if let Some(cached) = self.0.get(&key).filter(|cached| same_bytes(&cached.body, &body)) {
+            return Ok(cached.found);
         }
         let found =
             Arc::new(LookupRecords::read(&lookup.subject, &body)?.with_shares(&meta.served));
-        self.0.insert(DecodedBody {
-            dc: dc.cloned(),
-            lookup: lookup.clone(),
-            body,
-            found: found.clone(),
-        });
+        self.0.insert(key, DecodedBody { body, found: found.clone() });
         Ok(found)
-    }
-}
-
-impl CacheEntry for DecodedBody {
-    type Key<'a> = (Option<&'a Datacenter>, &'a CatalogLookup);
-
-    fn key(&self) -> Self::Key<'_> {
-        (self.dc.as_ref(), &self.lookup)
-    }
-
-    fn has_key(&self, (dc, lookup): &Self::Key<'_>) -> bool {
-        self.dc.as_ref() == *dc && self.lookup == **lookup
-    }
-
-    fn size(&self) -> usize {
-        self.body.len()
     }
 }
 
@@ -79,7 +53,7 @@ fn same_bytes(one: &Bytes, other: &Bytes) -> bool {
 
 impl Default for DecodeCache {
     fn default() -> Self {
-        Self(CacheTable::new(ENTRIES_MAX, BYTES_MAX))
+        Self(byte_cache(BYTES_MAX, |cached| cached.body.len()))
     }
 }
 
@@ -121,7 +95,7 @@ mod tests {
         let cache = DecodeCache::default();
         let refused = cache.read(None, &lookup("web"), Answer::plain("junk"));
         assert!(matches!(refused, Err(RpcError::Failed(_))));
-        assert_eq!(cache.0.bytes(), 0);
+        assert!(cache.0.is_empty());
     }
 
     #[test]
@@ -134,6 +108,7 @@ mod tests {
         for number in 0..40 {
             cache.read(None, &lookup(&number.to_string()), Answer::plain(large.clone())).unwrap();
         }
-        assert!((BYTES_MAX / 2..=BYTES_MAX).contains(&cache.0.bytes()), "{}", cache.0.bytes());
+        let bytes = cache.0.weight() as usize;
+        assert!((BYTES_MAX / 2..=BYTES_MAX).contains(&bytes), "{bytes}");
     }
 }

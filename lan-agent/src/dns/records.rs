@@ -276,9 +276,9 @@ fn meta_to_txt(meta: &StrMap) -> Vec<TXT> {
         } else {
             text.as_bytes().chunks(TEXT_LEN_MAX).collect()
         };
-        TXT::from_bytes(parts)
+        TXT::try_new(parts.into_iter()).ok()
     };
-    meta.iter().map(text).collect()
+    meta.iter().filter_map(text).collect()
 }
 
 /// Escapes characters that would end the key.

@@ -103,7 +103,7 @@ impl RecursorQuestion {
 }
 
 pub(super) struct RecursorClient {
-    cache: Mutex<RecursorCache>,
+    cache: RecursorCache,
     unresponsive: Mutex<UnresponsiveRecursors>,
     questions: Semaphore,
     sockets: Semaphore,
@@ -113,7 +113,7 @@ impl RecursorClient {
     /// Limits the number of sockets.
     pub(super) fn new(sockets_max: usize) -> Self {
         Self {
-            cache: Mutex::default(),
+            cache: RecursorCache::default(),
             unresponsive: Mutex::default(),
             questions: Semaphore::new(QUESTIONS_MAX),
             sockets: Semaphore::new(sockets_max),
@@ -130,7 +130,7 @@ impl RecursorClient {
         random: SmallRng,
     ) -> Option<DnsReply> {
         let usable = |reply: &DnsReply| !reply.truncated || transport == Transport::Udp;
-        let cached = || self.cache.lock().get(question, Instant::now()).filter(usable);
+        let cached = || self.cache.get(question, Instant::now()).filter(usable);
         if let Some(reply) = cached() {
             return Some(reply);
         }
@@ -185,7 +185,7 @@ impl RecursorClient {
 
             let reply = DnsReply::from_recursor(answer);
             if matches!(reply.code, ResponseCode::NoError | ResponseCode::NXDomain) {
-                self.cache.lock().put(question, &reply, Instant::now());
+                self.cache.put(question, &reply, Instant::now());
                 return Some(reply);
             }
             debug!(%server, code = %reply.code, "recursor returned an error");

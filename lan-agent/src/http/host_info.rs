@@ -8,6 +8,7 @@ mod memory;
 
 use std::fs;
 
+use procfs_core::{CpuInfo, FromRead, Meminfo, MountEntry, Uptime};
 use serde_json::{Value, json};
 
 /// The file system whose usage is reported.
@@ -30,18 +31,22 @@ impl HostFiles {
             String::new()
         })
     }
+
+    fn parse<T: FromRead>(&mut self, path: &str) -> Option<T> {
+        T::from_file(path).map_err(|error| self.errors.push(format!("{path}: {error}"))).ok()
+    }
 }
 
 /// Describes the host. Reads files, so it may block.
 pub(super) fn describe(now_ms: u64) -> Value {
     let mut reader = HostFiles::default();
-    let memory = memory::describe(&reader.read("/proc/meminfo"));
-    let cpuinfo = reader.read("/proc/cpuinfo");
-    let host = host(&mut reader, &cpuinfo, now_ms);
+    let memory = reader.parse::<Meminfo>("/proc/meminfo").as_ref().map(memory::describe);
+    let cpuinfo = reader.parse::<CpuInfo>("/proc/cpuinfo");
+    let host = host(&mut reader, cpuinfo.as_ref().is_some_and(cpu::is_virtual), now_ms);
     let disk = disk(&mut reader);
     json!({
         "Memory": memory,
-        "CPU": cpu::describe(&cpuinfo),
+        "CPU": cpuinfo.as_ref().map(cpu::describe),
         "Host": host,
         "Disk": disk,
         "CollectionTime": now_ms.saturating_mul(1_000_000),
@@ -52,9 +57,8 @@ pub(super) fn describe(now_ms: u64) -> Value {
     })
 }
 
-fn host(reader: &mut HostFiles, cpuinfo: &str, now_ms: u64) -> Value {
-    let uptime = reader.read("/proc/uptime");
-    let uptime = uptime.split('.').next().and_then(|text| text.parse().ok()).unwrap_or(0u64);
+fn host(reader: &mut HostFiles, is_virtual: bool, now_ms: u64) -> Value {
+    let uptime = reader.parse("/proc/uptime").map_or(0, |file: Uptime| file.uptime as u64);
     let hostname = reader.read("/proc/sys/kernel/hostname");
     let kernel = reader.read("/proc/sys/kernel/osrelease");
     // Minimal systems do not have this file.
@@ -62,7 +66,7 @@ fn host(reader: &mut HostFiles, cpuinfo: &str, now_ms: u64) -> Value {
     let [platform, like, version] =
         ["ID", "ID_LIKE", "VERSION_ID"].map(|name| release_field(&release, name));
     let family = like.split_whitespace().next().unwrap_or(platform);
-    let guest = if cpu::is_virtual(cpuinfo) { "guest" } else { "" };
+    let guest = if is_virtual { "guest" } else { "" };
     json!({
         "hostname": hostname.trim(),
         "uptime": uptime,
@@ -118,10 +122,12 @@ fn disk(reader: &mut HostFiles) -> Value {
     let free = bytes(stat.f_bavail);
     let used = bytes(stat.f_blocks.saturating_sub(stat.f_bfree));
     let inodes_used = stat.f_files.saturating_sub(stat.f_ffree);
-    let mounts = reader.read("/proc/self/mounts");
+    let mounts: Vec<MountEntry> = reader.parse("/proc/self/mounts").unwrap_or_default();
+    // The last mount hides earlier ones.
+    let mount = mounts.iter().rfind(|mount| mount.fs_file == DISK);
     json!({
         "path": DISK,
-        "fstype": filesystem(&mounts, DISK),
+        "fstype": mount.map_or("", |mount| &mount.fs_vfstype),
         "total": bytes(stat.f_blocks),
         "free": free,
         "used": used,
@@ -131,16 +137,6 @@ fn disk(reader: &mut HostFiles) -> Value {
         "inodesFree": stat.f_ffree,
         "inodesUsedPercent": percent(inodes_used, stat.f_files),
     })
-}
-
-/// Returns the file system type of a mount point. The last mount hides earlier ones.
-fn filesystem<'a>(mounts: &'a str, path: &str) -> &'a str {
-    let fields = |line: &'a str| {
-        let mut fields = line.split(' ').skip(1);
-        Some((fields.next()?, fields.next()?))
-    };
-    let found = mounts.lines().rev().filter_map(fields).find(|(at, _)| *at == path);
-    found.map_or("", |(_, kind)| kind)
 }
 
 fn percent(part: u64, whole: u64) -> f64 {
@@ -177,13 +173,6 @@ mod tests {
         let percent = disk["usedPercent"].as_f64().unwrap();
         assert!((0.0..=100.0).contains(&percent), "{disk}");
         assert!(!disk["fstype"].as_str().unwrap().is_empty(), "{disk}");
-    }
-
-    #[test]
-    fn last_mount_wins() {
-        let mounts = "rootfs / rootfs rw 0 0\n/dev/a / ext4 rw 0 0\n/dev/b /data xfs rw 0 0\nx";
-        assert_eq!(filesystem(mounts, "/"), "ext4");
-        assert_eq!(filesystem(mounts, "/none"), "");
     }
 
     #[test]

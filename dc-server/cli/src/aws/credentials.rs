@@ -1,38 +1,43 @@
 //! Finds credentials where the SDKs of AWS do: environment variables, a web identity (EKS), the shared files, the
 //! role of the container (ECS), the role of the instance (EC2).
 //!
-//! A source that is configured but fails is an error: the next one could be another identity.
+//! A source that is configured but fails is an error, because the next source could be another identity. The default
+//! chain of reqsign would go on, so this module asks its providers one by one.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
+use std::net::IpAddr;
+
+use anyhow::{Context as _, bail, ensure};
+use hyper::Uri;
+use reqsign_aws_v4::{
+    AssumeRoleWithWebIdentityCredentialProvider, Credential, ECSCredentialProvider,
+    IMDSv2CredentialProvider, ProfileCredentialProvider, SharedConfig,
 };
+use reqsign_core::{Context, ProvideCredential};
 
-use anyhow::{Context, bail};
-use host::files;
-use primitives::text;
-
-use super::{
-    AwsEnvironment,
-    http::{self, AwsRequest},
-    metadata,
-    xml::Element,
-};
-
-/// Longest file with profiles or a token.
-const FILE_LEN_MAX: u64 = 1 << 20;
+use super::AwsEnvironment;
 
 /// Settings of profiles that get their keys in other ways.
 const UNSUPPORTED_SETTINGS: [&str; 4] =
     ["role_arn", "credential_process", "sso_session", "sso_start_url"];
 
+/// The services for credentials of ECS, and of EKS for IPv4 and IPv6.
+const CONTAINER_HOSTS: [&str; 4] =
+    ["169.254.170.2", "169.254.170.23", "[fd00:ec2::23]", "localhost"];
+
 /// Never printed.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("hidden")]
 pub struct Credentials {
-    pub(super) id: String,
-    pub(super) secret: String,
-    pub(super) token: Option<String>,
+    id: String,
+    secret: String,
+    token: Option<String>,
+}
+
+#[derive(Debug)]
+pub(super) struct CredentialSources {
+    configured: Option<Credentials>,
+    environment: AwsEnvironment,
+    sts_endpoint: String,
 }
 
 impl Credentials {
@@ -50,105 +55,93 @@ impl Credentials {
     }
 }
 
-pub(super) async fn find(
-    environment: &AwsEnvironment,
-    region: &str,
-) -> anyhow::Result<Credentials> {
-    let variables = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-    if let Some(found) = Credentials::from_parts(variables.map(|name| environment.get(name)))? {
-        return Ok(found);
+impl CredentialSources {
+    pub(super) fn new(
+        environment: &AwsEnvironment,
+        region: &str,
+        configured: Option<Credentials>,
+    ) -> Self {
+        let sts_endpoint = environment.endpoint(None, "sts", region);
+        Self { configured, environment: environment.clone(), sts_endpoint }
     }
-    if let Some(file) = environment.get("AWS_WEB_IDENTITY_TOKEN_FILE") {
-        return assume_role(environment, region, file).await.context("cannot use the web identity");
-    }
-    if let Some(found) = from_profile(environment)? {
-        return Ok(found);
-    }
-    let document = match metadata::container_url(environment) {
-        Some(url) => {
-            let file = environment.get("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE");
-            let token = file.map(read_token).transpose()?;
-            let token = token.as_deref().or(environment.get("AWS_CONTAINER_AUTHORIZATION_TOKEN"));
-            metadata::container_role(environment, &url, token).await.context("cannot use the role of the container")?
-        }
-        None => metadata::instance_role(environment).await.context(
-            "no credentials for AWS: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the instance a role",
-        )?,
-    };
-    let parts = ["AccessKeyId", "SecretAccessKey", "Token"].map(|name| document[name].as_str());
-    Credentials::from_parts(parts)?
-        .with_context(|| format!("the role has no credentials: code {}", document["Code"]))
-}
 
-async fn assume_role(
-    environment: &AwsEnvironment,
-    region: &str,
-    token_file: &str,
-) -> anyhow::Result<Credentials> {
-    let token = read_token(token_file)?;
-    let parameters = [
-        ("Action", "AssumeRoleWithWebIdentity"),
-        ("Version", "2011-06-15"),
-        ("RoleArn", environment.get("AWS_ROLE_ARN").context("AWS_ROLE_ARN is not set")?),
-        ("RoleSessionName", environment.get("AWS_ROLE_SESSION_NAME").unwrap_or("causeway")),
-        ("WebIdentityToken", &token),
-    ];
-    let request = AwsRequest::form(&environment.endpoint(None, "sts", region), &parameters)?;
-    let response = http::send_with_retries(environment, || request.clone(), Some(&token)).await?;
-    let root = Element::parse(&response.body).unwrap_or_default();
-    let found = root.find(&["AssumeRoleWithWebIdentityResult", "Credentials"]).pop();
-    let parts = ["AccessKeyId", "SecretAccessKey", "SessionToken"].map(|name| found?.text(name));
-    Credentials::from_parts(parts)?.context("unexpected response of STS")
-}
-
-fn from_profile(environment: &AwsEnvironment) -> anyhow::Result<Option<Credentials>> {
-    let profile = environment.get("AWS_PROFILE").unwrap_or("default");
-    let mut settings = BTreeMap::new();
-    for (variable, name) in
-        [("AWS_CONFIG_FILE", "config"), ("AWS_SHARED_CREDENTIALS_FILE", "credentials")]
-    {
-        let text = match (environment.get(variable), environment.get("HOME")) {
-            (Some(file), _) => read(Path::new(file))?,
-            // Services often have no access to their home directory.
-            (None, Some(home)) => {
-                read(&PathBuf::from_iter([home, ".aws", name])).unwrap_or_default()
-            }
-            (None, None) => None,
+    pub(super) async fn find(&self, local: &Context) -> anyhow::Result<Credential> {
+        let environment = &self.environment;
+        let variables = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+        let keys = match self.configured.clone() {
+            None => Credentials::from_parts(variables.map(|name| environment.get(name)))?,
+            configured => configured,
         };
-        settings.extend(profile_settings(&text.unwrap_or_default(), profile));
+        if let Some(Credentials { id, secret, token }) = keys {
+            let keys =
+                Credential { access_key_id: id, secret_access_key: secret, ..Default::default() };
+            return Ok(Credential { session_token: token, ..keys });
+        }
+
+        if environment.get("AWS_WEB_IDENTITY_TOKEN_FILE").is_some() {
+            let provider = AssumeRoleWithWebIdentityCredentialProvider::new();
+            let provider = provider.with_sts_endpoint(&self.sts_endpoint);
+            let found = provider.provide_credential(&environment.service_context()).await;
+            return found
+                .context("cannot use the web identity")?
+                .context("AWS_ROLE_ARN is not set");
+        }
+        if let Some(found) = from_profile(local).await? {
+            return Ok(found);
+        }
+
+        if let Some(url) = environment.get("AWS_CONTAINER_CREDENTIALS_FULL_URI") {
+            ensure!(is_private(&url.parse()?), "{url} is another machine: use HTTPS");
+        }
+        let found = ECSCredentialProvider::new().provide_credential(local).await;
+        if let Some(found) = found.context("cannot use the role of the container")? {
+            return Ok(found);
+        }
+
+        let mut instance = IMDSv2CredentialProvider::new();
+        if !environment.is_true("AWS_EC2_METADATA_V1_DISABLED") {
+            instance = instance.with_imdsv1_fallback();
+        }
+        let found = instance.provide_credential(local).await.map_err(anyhow::Error::from);
+        found.and_then(|found| found.context("AWS_EC2_METADATA_DISABLED is set")).context(
+            "no credentials for AWS: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the instance a role \
+             (containers need a hop limit of 2)",
+        )
     }
-    if let Some(name) = UNSUPPORTED_SETTINGS.iter().find(|name| settings.contains_key(**name)) {
+}
+
+impl ProvideCredential for CredentialSources {
+    type Credential = Credential;
+
+    async fn provide_credential(
+        &self,
+        local: &Context,
+    ) -> reqsign_core::Result<Option<Credential>> {
+        let found = self.find(local).await;
+        found.map(Some).map_err(|error| reqsign_core::Error::config_invalid(format!("{error:#}")))
+    }
+}
+
+async fn from_profile(context: &Context) -> anyhow::Result<Option<Credential>> {
+    let profile = SharedConfig::new().load(context).await?;
+    let name = profile.name();
+    if let Some(setting) = UNSUPPORTED_SETTINGS.iter().find(|key| profile.get(key).is_some()) {
         bail!(
-            "{name} in the AWS profile {profile} is not supported: use access keys, or the role of the instance"
+            "{setting} in the AWS profile {name} is not supported: use access keys, or the role of the instance"
         );
     }
-    if settings.is_empty() && profile != "default" {
-        bail!("the AWS profile {profile} does not exist: correct AWS_PROFILE");
-    }
-    let names = ["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
-    Credentials::from_parts(names.map(|name| settings.remove(name)))
+    let found = ProfileCredentialProvider::new().provide_credential(context).await?;
+    ensure!(
+        found.is_some() || name == "default" || profile.region().is_some(),
+        "the AWS profile {name} does not exist: correct AWS_PROFILE"
+    );
+    Ok(found)
 }
 
-/// Returns the settings in the section `[NAME]` or `[profile NAME]`.
-fn profile_settings(text: &str, profile: &str) -> Vec<(String, String)> {
-    let mut settings = Vec::new();
-    let mut is_selected = false;
-    for line in text.lines().map(|line| line.split(['#', ';']).next().unwrap_or_default().trim()) {
-        if let Some(section) = line.strip_prefix('[') {
-            is_selected =
-                section.trim_end_matches(']').trim_start_matches("profile ").trim() == profile;
-        } else if is_selected && let Some((name, value)) = line.split_once('=') {
-            settings.push((name.trim().to_ascii_lowercase(), value.trim().to_owned()));
-        }
-    }
-    settings
-}
-
-fn read_token(file: &str) -> anyhow::Result<String> {
-    Ok(read(Path::new(file))?.with_context(|| format!("{file} does not exist"))?.trim().to_owned())
-}
-
-fn read(file: &Path) -> anyhow::Result<Option<String>> {
-    let bytes = files::read(file, FILE_LEN_MAX);
-    Ok(bytes.with_context(|| format!("cannot read {}", file.display()))?.map(text::decode_lossy))
+/// Tells whether nobody else can read a request to this URL, which carries the token of the container.
+pub(super) fn is_private(url: &Uri) -> bool {
+    let host = url.host().unwrap_or_default();
+    url.scheme_str() == Some("https")
+        || CONTAINER_HOSTS.contains(&host)
+        || host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }

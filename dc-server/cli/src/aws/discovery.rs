@@ -5,10 +5,15 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use anyhow::{Context, bail};
+use hyper::Request;
+use reqsign_aws_v4::IMDSv2RegionProvider;
 use serde_json::{Value, json};
 
 use super::{
-    AwsClient, AwsEnvironment, credentials::Credentials, http::AwsRequest, metadata, xml::Element,
+    AwsClient, AwsEnvironment,
+    credentials::Credentials,
+    http::{AwsRequest, encode_query},
+    xml::Element,
 };
 use crate::{response::list, secret_pairs};
 
@@ -96,14 +101,12 @@ impl AwsQuery {
     pub async fn addresses(&self, environment: AwsEnvironment) -> anyhow::Result<Vec<IpAddr>> {
         let region = match self.region.as_deref().or(environment.region()) {
             Some(region) => region.to_owned(),
-            None => {
-                metadata::region(&environment).await.context("unknown region: add region=NAME")?
-            }
+            None => own_region(&environment).await.context("unknown region: add region=NAME")?,
         };
         let search = |service| Search {
             query: self,
             url: environment.endpoint(self.endpoint.as_deref(), service, &region),
-            client: AwsClient::new(environment, service, region, self.credentials.clone()),
+            client: AwsClient::new(environment, service, &region, self.credentials.clone()),
         };
         match &self.service {
             AwsService::Ec2(address) => {
@@ -133,7 +136,10 @@ impl Search<'_> {
                 ("Filter.2.Value.1", "running"),
             ];
             parameters.extend(next.as_deref().map(|token| ("NextToken", token)));
-            let response = self.client.send(AwsRequest::form(&self.url, &parameters)?).await?;
+            let form = ("content-type", "application/x-www-form-urlencoded".to_owned());
+            let mut request = AwsRequest::new("POST", &self.url, &[form])?;
+            request.body = encode_query(&parameters).into();
+            let response = self.client.send(request).await?;
             let page =
                 Element::parse(&response.body).filter(|it| it.name == "DescribeInstancesResponse");
             let page = page.context("unexpected response")?;
@@ -179,11 +185,14 @@ impl Search<'_> {
         mut input: Value,
         field: &str,
     ) -> anyhow::Result<Vec<Value>> {
-        let mut request = AwsRequest::new("POST", &self.url)?;
-        request.headers.extend([
-            ("content-type", "application/x-amz-json-1.1".to_owned()),
-            ("x-amz-target", format!("AmazonEC2ContainerServiceV20141113.{action}")),
-        ]);
+        let mut request = AwsRequest::new(
+            "POST",
+            &self.url,
+            &[
+                ("content-type", "application/x-amz-json-1.1".to_owned()),
+                ("x-amz-target", format!("AmazonEC2ContainerServiceV20141113.{action}")),
+            ],
+        )?;
         let mut found = Vec::new();
         for _ in 0..PAGES_MAX {
             request.body = input.to_string().into();
@@ -219,4 +228,17 @@ impl AddressType {
 fn task_address(task: &Value) -> Option<IpAddr> {
     let mut details = list(task, "attachments").iter().flat_map(|it| list(it, "details"));
     details.find(|detail| detail["name"] == "privateIPv4Address")?["value"].as_str()?.parse().ok()
+}
+
+/// Asks the metadata service of this ECS task or EC2 instance for its region.
+pub(super) async fn own_region(environment: &AwsEnvironment) -> anyhow::Result<String> {
+    let context = environment.local_context();
+    let Some(url) = environment.get("ECS_CONTAINER_METADATA_URI_V4") else {
+        let region = IMDSv2RegionProvider::new().resolve_region(&context).await?;
+        return region.context("AWS_EC2_METADATA_DISABLED is set");
+    };
+    let request = Request::get(format!("{url}/task")).body(Default::default())?;
+    let task: Value = serde_json::from_slice(context.http_send(request).await?.body())?;
+    let region = task["TaskARN"].as_str().and_then(|arn| arn.split(':').nth(3));
+    Ok(region.context("the metadata of the task has no ARN")?.to_owned())
 }

@@ -13,16 +13,6 @@ impl AwsEnvironment {
         }
     }
 
-    /// Returns the URL of the metadata service of an instance.
-    pub(super) fn metadata_endpoint(&self) -> &str {
-        let mode = self.get("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE").unwrap_or_default();
-        match self.get("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
-            Some(url) => url.trim_end_matches('/'),
-            None if mode.eq_ignore_ascii_case("IPv6") => "http://[fd00:ec2::254]",
-            None => "http://169.254.169.254",
-        }
-    }
-
     fn regional_host(&self, service: &str, region: &str) -> String {
         let is_dual_stack = self.is_true("AWS_USE_DUALSTACK_ENDPOINT");
         // In GovCloud, these have no other name, because the usual one complies with FIPS.
@@ -72,14 +62,5 @@ mod tests {
         }
         let explicit = environment(&[FIPS, DUAL_STACK]).endpoint(Some("minio"), "s3", "r");
         assert_eq!(explicit, "https://minio");
-    }
-
-    #[test]
-    fn mode_selects_the_address_of_the_metadata_service() {
-        let mode = ("AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE", "ipv6");
-        let explicit = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://own/");
-        assert_eq!(environment(&[]).metadata_endpoint(), "http://169.254.169.254");
-        assert_eq!(environment(&[mode]).metadata_endpoint(), "http://[fd00:ec2::254]");
-        assert_eq!(environment(&[mode, explicit]).metadata_endpoint(), "http://own");
     }
 }

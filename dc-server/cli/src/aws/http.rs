@@ -3,6 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context, anyhow, bail, ensure};
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use certs::{
     https::{ConnectorConfig, HttpProtocol, HttpsConnector, ServerVerification, system_ca_file},
@@ -12,7 +13,8 @@ use client::{
     exchange::{body_error, over_http1, with_causes},
     forward_proxy::{Destination, ForwardProxies, RoutedStream, Traffic},
 };
-use hyper::{HeaderMap, Request, StatusCode, Uri};
+use data_encoding::HEXLOWER;
+use hyper::{HeaderMap, Method, Request, StatusCode, header, http::request::Parts};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rand::{TryRng, rngs::SysRng};
 use serde_json::Value;
@@ -49,14 +51,10 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 
 #[derive(Clone)]
 pub(crate) struct AwsRequest {
-    pub(super) method: &'static str,
-    /// The query of a signed request is from [`encode_query`].
-    pub(super) url: Uri,
-    /// With names in lower case.
-    pub(crate) headers: Vec<(&'static str, String)>,
+    /// Has the complete URL.
+    pub(super) head: Parts,
     pub(crate) body: Bytes,
     pub(crate) timeout: Duration,
-    /// False for metadata services, at whatever address.
     pub(super) may_use_proxy: bool,
 }
 
@@ -67,58 +65,72 @@ pub(crate) struct AwsResponse {
 }
 
 impl AwsRequest {
-    pub(crate) fn new(method: &'static str, url: &str) -> anyhow::Result<Self> {
-        let url: Uri = url.parse().with_context(|| format!("invalid endpoint {url:?}"))?;
+    pub(crate) fn new(method: &str, url: &str, headers: &[(&str, String)]) -> anyhow::Result<Self> {
+        let mut request = Request::builder().method(method).uri(url);
+        for (name, value) in headers {
+            request = request.header(*name, value);
+        }
+        let request = request.body(Bytes::new());
+        Self::from_http(request.with_context(|| format!("invalid request for {url:?}"))?)
+    }
+
+    pub(super) fn from_http(request: Request<Bytes>) -> anyhow::Result<Self> {
+        let (mut head, body) = request.into_parts();
+        let url = &head.uri;
         ensure!(
             matches!(url.scheme_str(), Some("http" | "https")),
             "the endpoint {url} is not a URL of HTTP"
         );
         let host = url.host().unwrap_or_default();
         let host = url.port().map_or(host.to_owned(), |port| format!("{host}:{port}"));
-        Ok(Self {
-            method,
-            url,
-            headers: vec![("host", host)],
-            body: Bytes::new(),
-            timeout: REQUEST_TIMEOUT,
-            may_use_proxy: true,
-        })
+        head.headers.insert(header::HOST, host.parse()?);
+        Ok(Self { head, body, timeout: REQUEST_TIMEOUT, may_use_proxy: true })
     }
 
-    /// Creates a request in the query protocol of EC2 and STS.
-    pub(super) fn form(url: &str, parameters: &[(&str, &str)]) -> anyhow::Result<Self> {
-        let mut request = Self::new("POST", url)?;
-        request.headers.push(("content-type", "application/x-www-form-urlencoded".to_owned()));
-        request.body = encode_query(parameters).into();
-        Ok(request)
+    /// Adds the hash of the body, so that the signature covers the body, too.
+    pub(super) fn sign_body(&mut self) -> anyhow::Result<()> {
+        let hash = HEXLOWER.encode(digest(&SHA256, &self.body).as_ref());
+        self.head.headers.insert("x-amz-content-sha256", hash.parse()?);
+        Ok(())
+    }
+
+    /// Returns the last response, whatever its status.
+    pub(super) async fn send_with_retries(
+        &self,
+        environment: &AwsEnvironment,
+    ) -> anyhow::Result<AwsResponse> {
+        for delay in RETRY_DELAYS {
+            match self.send(environment).await {
+                Ok(response) if !response.is_temporary_error() => return Ok(response),
+                _ => sleep(delay + delay * (SysRng.try_next_u32()? % 50) / 100).await,
+            }
+        }
+        self.send(environment).await
     }
 
     /// IPv6 addresses have no brackets.
-    pub(super) fn host(&self) -> &str {
-        self.url.host().unwrap_or_default().trim_matches(['[', ']'])
+    fn host(&self) -> &str {
+        self.head.uri.host().unwrap_or_default().trim_matches(['[', ']'])
     }
 
-    pub(super) fn uses_tls(&self) -> bool {
-        self.url.scheme_str() == Some("https")
+    fn uses_tls(&self) -> bool {
+        self.head.uri.scheme_str() == Some("https")
     }
 
     /// Makes one attempt.
-    pub(super) async fn send(&self, environment: &AwsEnvironment) -> anyhow::Result<AwsResponse> {
+    async fn send(&self, environment: &AwsEnvironment) -> anyhow::Result<AwsResponse> {
         let tls = self.uses_tls().then(|| connector(environment)).transpose()?;
         let host = self.host();
-        let port = self.url.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
-        let target = match self.url.query() {
-            None | Some("") => self.url.path().to_owned(),
-            Some(query) => format!("{}?{query}", self.url.path()),
+        let url = &self.head.uri;
+        let port = url.port_u16().unwrap_or(if tls.is_some() { 443 } else { 80 });
+        let mut request = Request::from_parts(self.head.clone(), self.body.clone());
+        *request.uri_mut() = match url.query() {
+            None | Some("") => url.path().parse()?,
+            Some(query) => format!("{}?{query}", url.path()).parse()?,
         };
-        let mut request = Request::builder().method(self.method).uri(target);
-        for (name, value) in &self.headers {
-            request = request.header(*name, value);
+        if matches!(self.head.method, Method::PUT | Method::POST) {
+            request.headers_mut().insert(header::CONTENT_LENGTH, self.body.len().into());
         }
-        if matches!(self.method, "PUT" | "POST") {
-            request = request.header("content-length", self.body.len());
-        }
-        let mut request = request.body(self.body.clone())?;
         let exchange = async {
             let RoutedStream { stream, forwarding } = self.connect(environment, port).await?;
             if let Some(forwarding) = forwarding {
@@ -158,52 +170,45 @@ impl AwsRequest {
 }
 
 impl AwsResponse {
-    /// Returns code and message of an error response, which is XML or JSON.
+    /// Returns an error unless the status is 2xx. The error does not contain the session token of the request.
+    pub(super) fn successful(self, request: &AwsRequest) -> anyhow::Result<Self> {
+        if self.status.is_success() {
+            return Ok(self);
+        }
+        let reason = match request.head.headers.get("x-amz-security-token") {
+            Some(token) => self.reason().replace(token.to_str()?, "hidden"),
+            None => self.reason(),
+        };
+        bail!("status {}: {reason}", self.status.as_u16())
+    }
+
     pub(crate) fn reason(&self) -> String {
+        match self.error() {
+            [Some(code), Some(message)] => format!("{code}: {message}"),
+            [Some(text), None] | [None, Some(text)] => text,
+            [None, None] => "no reason given".to_owned(),
+        }
+    }
+
+    /// Returns code and message of an error response, which is XML or JSON.
+    fn error(&self) -> [Option<String>; 2] {
         let xml = Element::parse(&self.body).unwrap_or_default();
         let nested = [xml.find(&["Errors", "Error"]), xml.find(&["Error"])].concat();
         let xml = nested.first().copied().unwrap_or(&xml);
         let json: Value = serde_json::from_str(&self.body).unwrap_or_default();
-        let code =
-            xml.text("Code").or(json["__type"].as_str().and_then(|it| it.rsplit('#').next()));
+        let json_code = json["__type"].as_str().and_then(|name| name.rsplit('#').next());
+        let code = xml.text("Code").or(json_code);
         let message = xml.text("Message").or(json["message"].as_str()).or(json["Message"].as_str());
         // Further lines repeat the request.
-        match (code, message.and_then(|message| message.lines().next())) {
-            (Some(code), Some(message)) => format!("{code}: {message}"),
-            (Some(text), None) | (None, Some(text)) => text.to_owned(),
-            (None, None) => "no reason given".to_owned(),
-        }
+        [code, message.and_then(|message| message.lines().next())].map(|text| text.map(Into::into))
     }
 
     fn is_temporary_error(&self) -> bool {
+        let has_temporary_code =
+            || self.error()[0].as_deref().is_some_and(|code| TEMPORARY_ERRORS.contains(&code));
         self.status.is_server_error()
             || self.status == StatusCode::TOO_MANY_REQUESTS
-            || self.reason().split(':').next().is_some_and(|code| TEMPORARY_ERRORS.contains(&code))
-    }
-}
-
-/// Returns a successful response. An error does not contain the `token` of the request.
-pub(super) async fn send_with_retries(
-    environment: &AwsEnvironment,
-    request: impl Fn() -> AwsRequest,
-    token: Option<&str>,
-) -> anyhow::Result<AwsResponse> {
-    let mut delays = RETRY_DELAYS.into_iter();
-    loop {
-        let failed = match request().send(environment).await {
-            Ok(response) if response.status.is_success() => return Ok(response),
-            failed => failed,
-        };
-        let is_temporary = failed.as_ref().map_or(true, AwsResponse::is_temporary_error);
-        let Some(delay) = delays.next().filter(|_| is_temporary) else {
-            let response = failed?;
-            let reason = match token {
-                Some(token) if !token.is_empty() => response.reason().replace(token, "hidden"),
-                _ => response.reason(),
-            };
-            bail!("status {}: {reason}", response.status.as_u16());
-        };
-        sleep(delay + delay * (SysRng.try_next_u32()? % 50) / 100).await;
+            || self.status.is_client_error() && has_temporary_code()
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::{fs, sync::Arc};
 
+use parking_lot::Mutex;
+use reqsign_aws_v4::StaticCredentialProvider;
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::TcpListener,
@@ -9,7 +11,8 @@ use tokio::{
 
 use super::{discovery::AwsQuery, *};
 
-const ROLE: &str = r#"{"AccessKeyId": "role", "SecretAccessKey": "s", "Token": "role-token"}"#;
+const ROLE: &str = r#"{"Code": "Success", "AccessKeyId": "role", "SecretAccessKey": "s", "Token": "role-token",
+    "Expiration": "2999-01-01T00:00:00Z"}"#;
 const KEYS: &str = "region=r access_key_id=id secret_access_key=s session_token=private";
 
 struct MockAws {
@@ -64,9 +67,10 @@ impl MockAws {
 
     /// Returns the ID of the credentials, or the error.
     async fn key(&self) -> String {
-        credentials::find(&self.environment, "r")
+        CredentialSources::new(&self.environment, "r", None)
+            .find(&self.environment.local_context())
             .await
-            .map_or_else(|error| format!("{error:#}"), |it| it.id)
+            .map_or_else(|error| format!("{error:#}"), |keys| keys.access_key_id)
     }
 
     fn assert_request(&self, index: usize, part: &str) {
@@ -88,16 +92,19 @@ fn error(code: &str, message: &str) -> String {
     )
 }
 
-#[test]
-fn signature_equals_that_of_botocore() {
+#[tokio::test]
+async fn signature_equals_that_of_botocore() {
     let query = http::encode_query(&[("a-b", ""), ("a", "/ +")]);
-    let mut request =
-        AwsRequest::new("PUT", &format!("http://127.0.0.1:9/b/a%20b?{query}")).unwrap();
+    let url = format!("http://127.0.0.1:9/b/a%20b?{query}");
+    let mut request = AwsRequest::new("PUT", &url, &[]).unwrap();
     request.body = "body".into();
-    let keys = Credentials::from_parts(["id", "secret", "token"].map(Some)).unwrap().unwrap();
-    let signed = signature::sign(request, &keys, ("r", "s3"), OffsetDateTime::UNIX_EPOCH);
+    request.sign_body().unwrap();
+    let keys = StaticCredentialProvider::new("id", "secret").with_session_token("token");
+    let signer = RequestSigner::new("s3", "r").with_time("1970-01-01T00:00:00Z".parse().unwrap());
+    let signer = Signer::new(AwsEnvironment(BTreeMap::new()).local_context(), keys, signer);
+    signer.sign(&mut request.head, None).await.unwrap();
     let expected = "26232fb3a077ad9b17129741153e0d4037e5080813fa3025be534396ac0f624f";
-    assert!(signed.headers.last().unwrap().1.ends_with(expected));
+    assert!(request.head.headers["authorization"].to_str().unwrap().ends_with(expected));
 }
 
 #[tokio::test]
@@ -173,29 +180,22 @@ async fn tasks_are_found_by_their_tag() {
 
 #[tokio::test]
 async fn instance_provides_region_and_credentials() {
-    let replies =
-        ["session", "north", "session", "name\n", "session", ROLE, &page("", "a"), &page("", "")];
+    let replies = ["session", "north", "session", "name", ROLE, &page("", "a"), &page("", "")];
     let aws = MockAws::start(&replies.map(|body| (200, body))).await;
     assert_eq!(aws.discover("").await, "[]");
-    aws.assert_request(5, "get /latest/meta-data/iam/security-credentials/name ");
-    aws.assert_request(5, "x-aws-ec2-metadata-token: session");
-    aws.assert_request(7, "/north/ec2/");
-    aws.assert_request(7, "x-amz-security-token: role-token");
+    aws.assert_request(4, "get /latest/meta-data/iam/security-credentials/name ");
+    aws.assert_request(4, "x-aws-ec2-metadata-token: session");
+    aws.assert_request(6, "/north/ec2/");
+    aws.assert_request(6, "x-amz-security-token: role-token");
 }
 
 #[tokio::test]
 async fn sources_of_credentials_have_the_order_of_the_sdks() {
     let assumed = "<R><AssumeRoleWithWebIdentityResult><Credentials><AccessKeyId>web</AccessKeyId>\
-        <SecretAccessKey>s</SecretAccessKey></Credentials></AssumeRoleWithWebIdentityResult></R>";
-    let mut aws = MockAws::start(&[
-        (405, ""),
-        (200, "name"),
-        (405, ""),
-        (200, ROLE),
-        (200, ROLE),
-        (200, assumed),
-    ])
-    .await;
+        <SecretAccessKey>s</SecretAccessKey><SessionToken>t</SessionToken><Expiration>2999-01-01T00:00:00Z</Expiration>\
+        </Credentials></AssumeRoleWithWebIdentityResult></R>";
+    let mut aws =
+        MockAws::start(&[(405, ""), (200, "name"), (200, ROLE), (200, ROLE), (200, assumed)]).await;
     assert_eq!(aws.key().await, "role");
     aws.set("AWS_EC2_METADATA_DISABLED", "true");
     assert!(aws.key().await.starts_with("no credentials for AWS"));
@@ -206,7 +206,7 @@ async fn sources_of_credentials_have_the_order_of_the_sdks() {
     aws.set("AWS_CONTAINER_CREDENTIALS_FULL_URI", aws.url.clone());
     aws.set("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.display());
     assert_eq!(aws.key().await, "role");
-    aws.assert_request(4, "authorization: jwt");
+    aws.assert_request(3, "authorization: jwt");
 
     fs::write(
         &profiles,
@@ -218,10 +218,14 @@ async fn sources_of_credentials_have_the_order_of_the_sdks() {
     aws.set("AWS_PROFILE", "b");
     assert!(aws.key().await.starts_with("role_arn in the AWS profile b is not supported"));
 
+    aws.set("AWS_PROFILE", "typo");
+    assert!(aws.key().await.starts_with("the AWS profile typo does not exist"));
+
     aws.set("AWS_WEB_IDENTITY_TOKEN_FILE", token.display());
+    assert_eq!(aws.key().await, "AWS_ROLE_ARN is not set");
     aws.set("AWS_ROLE_ARN", "arn");
     assert_eq!(aws.key().await, "web");
-    aws.assert_request(5, "webidentitytoken=jwt");
+    aws.assert_request(4, "webidentitytoken=jwt");
 
     aws.set("AWS_ACCESS_KEY_ID", "variable");
     aws.set("AWS_SECRET_ACCESS_KEY", "s");
@@ -231,7 +235,8 @@ async fn sources_of_credentials_have_the_order_of_the_sdks() {
 #[test]
 fn only_this_machine_provides_credentials_without_tls() {
     assert_eq!(
-        ["::1", "localhost", "192.0.2.1", "localhost.example"].map(metadata::is_local),
+        ["[::1]", "localhost", "192.0.2.1", "localhost.example"]
+            .map(|host| credentials::is_private(&format!("http://{host}/").parse().unwrap())),
         [true, true, false, false]
     );
 }
@@ -247,7 +252,6 @@ async fn proxy_is_asked_for_services_but_not_for_metadata() {
     aws.assert_request(0, &format!("post {url}/ http/1.1"));
 
     aws.set("AWS_EC2_METADATA_SERVICE_ENDPOINT", &url);
-    aws.set("AWS_EC2_METADATA_V1_DISABLED", "true");
-    assert!(metadata::region(&aws.environment).await.is_err());
+    assert!(discovery::own_region(&aws.environment).await.is_err());
     assert_eq!(aws.requests.lock().len(), 1);
 }

@@ -5,11 +5,16 @@
 //! runs, so topologies that start at the same time get different blocks.
 
 use std::{
-    fs, io,
-    net::{Ipv4Addr, TcpListener},
+    io,
+    net::{IpAddr, Ipv4Addr, TcpListener},
 };
 
-use crate::processes::{RelayScope, layout::NodeAddresses};
+use procfs_core::{FromReadSI, net::UdpNetEntries};
+
+use crate::{
+    load_monitor::SYSTEM,
+    processes::{RelayScope, layout::NodeAddresses},
+};
 
 /// Available blocks. 127.0 is used by other programs.
 const BLOCKS: std::ops::RangeInclusive<u8> = 16..=250;
@@ -83,12 +88,11 @@ impl LoopbackBlock {
 
 /// Returns whether a UDP socket is bound to an address of the block with this second octet.
 fn has_udp_socket(second: u8) -> bool {
-    // The second column has the local address, as a hexadecimal number in the byte order of this machine.
-    let sockets = fs::read_to_string("/proc/net/udp").unwrap_or_default();
-    let local = sockets.lines().filter_map(|line| line.split_whitespace().nth(1)?.split_once(':'));
-    local
-        .filter_map(|(address, _)| u32::from_str_radix(address, 16).ok())
-        .any(|address| address.to_ne_bytes().starts_with(&[127, second]))
+    let Ok(UdpNetEntries(sockets)) = UdpNetEntries::from_file("/proc/net/udp", &SYSTEM) else {
+        return false;
+    };
+    let mut addresses = sockets.iter().map(|socket| socket.local_address.ip());
+    addresses.any(|ip| matches!(ip, IpAddr::V4(ip) if ip.octets().starts_with(&[127, second])))
 }
 
 /// Returns the other one of a node's two possible addresses.

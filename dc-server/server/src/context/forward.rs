@@ -108,7 +108,7 @@ impl Context {
             }
             forwarded => result_of(request, forwarded, federation)?,
         };
-        Ok(self.remote_bodies.complete(&dc, request, known.as_deref(), answer))
+        Ok(self.remote_bodies.complete(&dc, request, known, answer))
     }
 
     /// Repeats a request while a datacenter with sites elects a leader: it has probably just lost a site.

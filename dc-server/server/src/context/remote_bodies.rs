@@ -3,33 +3,32 @@
 //! The other datacenter still checks and answers each request. It only compares the digest of the body
 //! that it would send, so these bodies never answer by themselves.
 
-use std::sync::Arc;
-
 use api::{
     acl::Secret,
-    rpc::{Answer, Operation, RpcRequest, wire::BodyDigest},
+    rpc::{Answer, RpcRequest, wire::BodyDigest},
 };
 use bytes::Bytes;
+use host::byte_cache::{ByteCache, byte_cache};
+use primitives::msgpack;
 use topology::Datacenter;
 
-use crate::query::recent_bodies::RecentBodies;
+/// Limit for all bodies together.
+const BYTES_MAX: usize = 64 << 20;
 
-#[derive(Default)]
-pub struct RemoteBodies(RecentBodies<RemoteBody>);
+/// The datacenter, the token and the encoded operation.
+type RequestKey = (Datacenter, Secret, Vec<u8>);
 
+pub struct RemoteBodies(ByteCache<RequestKey, RemoteBody>);
+
+#[derive(Clone)]
 pub(super) struct RemoteBody {
-    dc: Datacenter,
-    operation: Operation,
-    token: Secret,
     pub(super) digest: BodyDigest,
     body: Bytes,
 }
 
 impl RemoteBodies {
-    pub(super) fn find(&self, dc: &Datacenter, request: &RpcRequest) -> Option<Arc<RemoteBody>> {
-        // A blocking query expects another body, and would hold this one for minutes.
-        let is_useful = request.blocking.is_none() && request.operation.is_read_only();
-        is_useful.then(|| self.0.find(|it| it.is_for(dc, request))).flatten()
+    pub(super) fn find(&self, dc: &Datacenter, request: &RpcRequest) -> Option<RemoteBody> {
+        self.0.get(&key(dc, request)?)
     }
 
     /// Puts in the `known` body if the answer has left it out, or remembers the new one.
@@ -37,25 +36,29 @@ impl RemoteBodies {
         &self,
         dc: &Datacenter,
         request: &RpcRequest,
-        known: Option<&RemoteBody>,
+        known: Option<RemoteBody>,
         mut answer: Answer,
     ) -> Answer {
-        let Some(digest) = answer.meta.body_digest.take().map(|it| *it) else { return answer };
-        if let Some(known) = known.filter(|known| known.digest == digest) {
-            answer.body = known.body.clone();
-        } else if request.blocking.is_none() {
-            let operation = request.operation.clone();
-            let token = request.token.clone();
-            let new =
-                RemoteBody { dc: dc.clone(), operation, token, digest, body: answer.body.clone() };
-            self.0.add(Arc::new(new), answer.body.len(), |it| it.is_for(dc, request));
+        let Some(digest) = answer.meta.body_digest.take() else { return answer };
+        if let Some(known) = known.filter(|known| known.digest == *digest) {
+            answer.body = known.body;
+        } else if let Some(key) = key(dc, request) {
+            self.0.insert(key, RemoteBody { digest: *digest, body: answer.body.clone() });
         }
         answer
     }
 }
 
-impl RemoteBody {
-    fn is_for(&self, dc: &Datacenter, request: &RpcRequest) -> bool {
-        self.operation == request.operation && self.dc == *dc && self.token == request.token
+impl Default for RemoteBodies {
+    fn default() -> Self {
+        Self(byte_cache(BYTES_MAX, |remote| remote.body.len()))
     }
+}
+
+fn key(dc: &Datacenter, request: &RpcRequest) -> Option<RequestKey> {
+    // A blocking query expects another body, and would hold this one for minutes.
+    if request.blocking.is_some() || !request.operation.is_read_only() {
+        return None;
+    }
+    Some((dc.clone(), request.token.clone(), msgpack::encode(&request.operation).ok()?))
 }

@@ -5,18 +5,13 @@
 
 use api::catalog::CatalogLookup;
 use bytes::Bytes;
-use host::cache_table::{CacheEntry, CacheTable};
+use host::byte_cache::{ByteCache, byte_cache};
 
 use super::InstancePortion;
 use crate::metrics::EncodingMetrics;
 
-const ENTRIES_MAX: usize = 4096;
-
 /// Default size limit: a hundred services with a thousand instances each.
 pub(super) const BYTES_MAX: usize = 64 * 1024 * 1024;
-
-/// Approximate size of an entry without its body.
-const ENTRY_LEN: usize = 256;
 
 /// The version of the data that a body was encoded from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,24 +37,17 @@ pub(super) struct CachedAnswer {
 pub(super) type BodyView = (u64, InstancePortion);
 
 #[derive(derive_more::Debug)]
-#[debug("Bodies {{ bytes: {} }}", table.bytes())]
+#[debug("Bodies {{ bytes: {} }}", table.weight())]
 pub(super) struct BodyCache {
-    table: CacheTable<CachedBody>,
+    table: ByteCache<(CatalogLookup, BodyView), (StateVersion, CachedAnswer)>,
     metrics: EncodingMetrics,
-}
-
-#[derive(Debug)]
-struct CachedBody {
-    lookup: CatalogLookup,
-    view: BodyView,
-    version: StateVersion,
-    answer: CachedAnswer,
 }
 
 impl BodyCache {
     /// `bytes_max` limits the total size.
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { table: CacheTable::new(ENTRIES_MAX, bytes_max), metrics: EncodingMetrics::resolve() }
+        let len = |(_, answer): &(_, CachedAnswer)| answer.body.len();
+        Self { table: byte_cache(bytes_max, len), metrics: EncodingMetrics::resolve() }
     }
 
     /// Returns the cached answer to a lookup for a version, or encodes and caches it. Errors are not
@@ -76,12 +64,10 @@ impl BodyCache {
         }
         let answer = encode()?;
         self.metrics.encoded.increment(1);
-        self.table.insert(CachedBody {
-            lookup: lookup.clone(),
-            view,
-            version,
-            answer: answer.clone(),
-        });
+        let key = (lookup.clone(), view);
+        if self.table.peek(&key).is_none_or(|(cached, _)| cached <= version) {
+            self.table.insert(key, (version, answer.clone()));
+        }
         Ok(answer)
     }
 
@@ -91,29 +77,8 @@ impl BodyCache {
         view: BodyView,
         version: StateVersion,
     ) -> Option<CachedAnswer> {
-        let if_current =
-            |entry: &CachedBody| (entry.version == version).then(|| entry.answer.clone());
-        self.table.get(&(lookup, view), if_current).inspect(|_| self.metrics.cached.increment(1))
-    }
-}
-
-impl CacheEntry for CachedBody {
-    type Key<'a> = (&'a CatalogLookup, BodyView);
-
-    fn key(&self) -> Self::Key<'_> {
-        (&self.lookup, self.view)
-    }
-
-    fn has_key(&self, (lookup, view): &Self::Key<'_>) -> bool {
-        self.view == *view && self.lookup == **lookup
-    }
-
-    fn size(&self) -> usize {
-        ENTRY_LEN + self.answer.body.len()
-    }
-
-    fn is_newer_than(&self, other: &Self) -> bool {
-        self.version > other.version
+        let (cached, answer) = self.table.get(&(lookup.clone(), view))?;
+        (cached == version).then_some(answer).inspect(|_| self.metrics.cached.increment(1))
     }
 }
 
@@ -230,8 +195,8 @@ mod tests {
         for number in 0..200 {
             bodies.get_or_encode(&lookup(number), ALL, version(1), body(1 << 20)).unwrap();
         }
-        assert!((40 << 20..=BYTES_MAX).contains(&bodies.table.bytes()), "{bodies:?}");
-        bodies.get_or_encode(&lookup(0), ALL, version(2), body(BYTES_MAX / 4 + 1)).unwrap();
+        assert!((40 << 20..=BYTES_MAX).contains(&(bodies.table.weight() as usize)), "{bodies:?}");
+        bodies.get_or_encode(&lookup(0), ALL, version(2), body(BYTES_MAX + 1)).unwrap();
         assert!(get(&bodies, &lookup(0), version(2), "x").1);
     }
 
@@ -241,8 +206,6 @@ mod tests {
         for _ in 0..2 {
             (0..1000).for_each(|number| drop(get(&bodies, &lookup(number), version(1), "a")));
         }
-        // With one slot per set, hundreds of lookups would replace each other.
-        let repeated = (0..1000).filter(|n| get(&bodies, &lookup(*n), version(1), "a").1).count();
-        assert!(repeated < 50, "{repeated} of 1000 were encoded again");
+        assert!((0..1000).all(|number| !get(&bodies, &lookup(number), version(1), "a").1));
     }
 }

@@ -6,23 +6,25 @@ use std::{ops::RangeInclusive, sync::Arc};
 
 use api::rpc::wire::{BodyDigest, DEFLATED_LEN_MAX};
 use bytes::Bytes;
+use host::byte_cache::{ByteCache, byte_cache};
 use lan_agent::limits::long_work::LongWork;
 use primitives::deflate::deflate;
-
-use super::recent_bodies::RecentBodies;
 
 /// Shorter bodies take a few packets.
 pub(super) const BODY_LENS: RangeInclusive<usize> = 8 << 10..=DEFLATED_LEN_MAX;
 
+/// Limit for all bodies together, in their plain and their deflated form.
+const BYTES_MAX: usize = 128 << 20;
+
 /// Clones share the bodies.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(super) struct DeflatedBodies {
-    recent: Arc<RecentBodies<DeflatedBody>>,
+    by_plain_body: Arc<ByteCache<Bytes, Arc<DeflatedBody>>>,
     work: LongWork<()>,
 }
 
 pub(super) struct DeflatedBody {
-    plain: Box<[u8]>,
+    plain_len: usize,
     pub(super) digest: BodyDigest,
     /// `None` if it is hardly shorter.
     pub(super) deflated: Option<Bytes>,
@@ -31,28 +33,33 @@ pub(super) struct DeflatedBody {
 impl DeflatedBodies {
     /// Returns `None` if too many bodies wait for their turn.
     pub(super) async fn get(&self, body: &Bytes) -> Option<Arc<DeflatedBody>> {
-        if let Some(known) = self.find(body) {
+        if let Some(known) = self.by_plain_body.get(body) {
             return Some(known);
         }
         let bodies = self.clone();
         let body = body.clone();
         // Requests that have waited for the same change find the result of the first one.
-        let work = move || bodies.find(&body).unwrap_or_else(|| bodies.add(&body));
+        let work = move || bodies.by_plain_body.get(&body).unwrap_or_else(|| bodies.add(&body));
         self.work.run(&(), work).await.ok()
     }
 
-    fn find(&self, body: &[u8]) -> Option<Arc<DeflatedBody>> {
-        self.recent.find(|known| *known.plain == *body)
-    }
-
     fn add(&self, body: &[u8]) -> Arc<DeflatedBody> {
-        let deflated = Some(deflate(body)).filter(|it| it.len() < body.len() / 10 * 9);
-        let len = body.len() + deflated.as_ref().map_or(0, Vec::len);
+        let deflated = Some(deflate(body)).filter(|short| short.len() < body.len() / 10 * 9);
         let digest = BodyDigest::of(body);
         let deflated = deflated.map(Bytes::from);
-        let new = Arc::new(DeflatedBody { plain: body.into(), digest, deflated });
-        self.recent.add(new.clone(), len, |_| false);
+        let new = Arc::new(DeflatedBody { plain_len: body.len(), digest, deflated });
+        // The copy holds on to neither a larger buffer nor a permit.
+        self.by_plain_body.insert(Bytes::copy_from_slice(body), new.clone());
         new
+    }
+}
+
+impl Default for DeflatedBodies {
+    fn default() -> Self {
+        let len = |body: &Arc<DeflatedBody>| {
+            body.plain_len + body.deflated.as_ref().map_or(0, Bytes::len)
+        };
+        Self { by_plain_body: Arc::new(byte_cache(BYTES_MAX, len)), work: LongWork::default() }
     }
 }
 

@@ -1,8 +1,8 @@
-//! URLs of HTTP checks: `http://user@host:port/path?query`, and relative references (RFC 3986
-//! section 5).
+//! URLs of HTTP checks. The URL of a check is sent as written, and that of a redirect is normalized.
 
 use std::borrow::Cow;
 
+use hyper::Uri;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
 use crate::checks::connect::CheckTarget;
@@ -20,15 +20,9 @@ const REQUEST_LINE: &AsciiSet = &CONTROLS
     .add(b'|')
     .add(b'}');
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scheme {
-    Http,
-    Https,
-}
-
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Url {
-    pub(super) scheme: Scheme,
+    pub(super) uses_tls: bool,
     /// User name and password, decoded.
     pub(super) user: Option<Vec<u8>>,
     /// Host and port as written.
@@ -36,68 +30,42 @@ pub(super) struct Url {
     pub(super) target: CheckTarget,
     /// Path and query; begins with a slash.
     pub(super) path: String,
-}
-
-impl Scheme {
-    fn port(self) -> u16 {
-        match self {
-            Scheme::Http => 80,
-            Scheme::Https => 443,
-        }
-    }
+    written: Uri,
 }
 
 impl Url {
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let no_url = || "invalid URL: expected http:// or https://".to_owned();
-        let (scheme, rest) = text.split_once("://").ok_or_else(no_url)?;
-        let scheme = match scheme.to_ascii_lowercase().as_str() {
-            "http" => Scheme::Http,
-            "https" => Scheme::Https,
-            _ => return Err(no_url()),
-        };
-
-        let rest = rest.split('#').next().unwrap_or_default();
-        let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-        let (user, authority) = match authority.rsplit_once('@') {
-            Some((user, authority)) => (Some(percent_decode(user)), authority),
-            None => (None, authority),
-        };
-        let target = parse_authority(authority, scheme.port()).ok_or_else(no_url)?;
-
-        let slash = if path.starts_with('/') { "" } else { "/" };
-        let path = percent_encode(&format!("{slash}{path}"));
-        Ok(Self { scheme, user, authority: authority.to_owned(), target, path })
+        Self::parse_encoded(&utf8_percent_encode(text, REQUEST_LINE).to_string())
+            .ok_or_else(|| "invalid URL: expected http:// or https://".to_owned())
     }
 
-    /// Resolves a reference relative to this URL.
+    /// Resolves a reference relative to this URL (RFC 3986, section 5).
     pub(super) fn join(&self, reference: &str) -> Result<Self, String> {
-        let scheme = match self.scheme {
-            Scheme::Http => "http",
-            Scheme::Https => "https",
-        };
-        let before_query = reference.split(['?', '#']).next().unwrap_or_default();
-        if before_query.contains("://") {
-            return Self::parse(reference);
-        }
-        if reference.starts_with("//") {
-            return Self::parse(&format!("{scheme}:{reference}"));
-        }
+        let joined = url::Url::parse(&self.written.to_string()).and_then(|url| url.join(reference));
+        Self::parse(joined.map_err(|error| format!("invalid URL: {error}"))?.as_str())
+    }
 
-        let own_path = self.path.split('?').next().unwrap_or_default();
-        let path = match reference.chars().next() {
-            Some('/') => reference.to_owned(),
-            Some('?') => format!("{own_path}{reference}"),
-            Some('#') | None => self.path.clone(),
-            Some(_) => {
-                let directory = own_path.rfind('/').map_or("/", |slash| &own_path[..=slash]);
-                format!("{directory}{reference}")
-            }
+    fn parse_encoded(text: &str) -> Option<Self> {
+        let written: Uri = text.parse().ok()?;
+        let (uses_tls, default_port) = match written.scheme_str()? {
+            "http" => (false, "80"),
+            "https" => (true, "443"),
+            _ => return None,
         };
-
-        let path = path.split('#').next().unwrap_or_default();
-        let path = percent_encode(&remove_dot_segments(path));
-        Ok(Self { path, ..self.clone() })
+        let host = written.host()?;
+        let authority = written.authority()?.as_str();
+        let (user, authority) = match authority.rsplit_once('@') {
+            Some((user, authority)) => (Some(percent_decode_str(user).collect()), authority),
+            None => (None, authority),
+        };
+        let port = authority.strip_prefix(host)?.strip_prefix(':').filter(|port| !port.is_empty());
+        let target =
+            CheckTarget::parse(&format!("{host}:{}", port.unwrap_or(default_port))).ok()?;
+        let path = match written.query() {
+            Some(query) => format!("{}?{query}", written.path()),
+            None => written.path().to_owned(),
+        };
+        Some(Self { uses_tls, user, authority: authority.to_owned(), target, path, written })
     }
 }
 
@@ -116,72 +84,27 @@ pub(super) fn without_password(url: &str) -> Cow<'_, str> {
     }
 }
 
-/// Parses `host`, `host:port` or `[::1]:port`.
-fn parse_authority(authority: &str, default_port: u16) -> Option<CheckTarget> {
-    let (host, port) = match authority.rsplit_once(':') {
-        // The last colon is part of an IPv6 address in brackets.
-        Some((_, rest)) if rest.ends_with(']') => (authority, ""),
-        Some((host, port)) => (host, port),
-        None => (authority, ""),
-    };
-    if authority.is_empty() {
-        return None;
-    }
-    let port = if port.is_empty() { default_port } else { port.parse().ok()? };
-    CheckTarget::parse(&format!("{host}:{port}")).ok()
-}
-
-/// Removes `.` and `..` from a path (RFC 3986 section 5.2.4).
-fn remove_dot_segments(path: &str) -> String {
-    let (path, query) = path.split_at(path.find('?').unwrap_or(path.len()));
-    let mut segments_out: Vec<&str> = Vec::new();
-    let mut segments = path.split('/').skip(1).peekable();
-    while let Some(segment) = segments.next() {
-        let last = segments.peek().is_none();
-        match segment {
-            "." | ".." => {
-                if segment == ".." {
-                    segments_out.pop();
-                }
-                if last {
-                    segments_out.push("");
-                }
-            }
-            segment => segments_out.push(segment),
-        }
-    }
-    format!("/{}{query}", segments_out.join("/"))
-}
-
-/// Encodes what must not appear in the request line.
-fn percent_encode(path: &str) -> String {
-    utf8_percent_encode(path, REQUEST_LINE).to_string()
-}
-
-fn percent_decode(text: &str) -> Vec<u8> {
-    percent_decode_str(text).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parts(text: &str) -> (Scheme, String, String) {
+    fn parts(text: &str) -> (bool, String, String) {
         let url = Url::parse(text).unwrap();
-        (url.scheme, url.target.to_string(), url.path)
+        (url.uses_tls, url.target.to_string(), url.path)
     }
 
     #[test]
     fn urls_are_parsed() {
-        for (text, scheme, target, path) in [
-            ("http://a", Scheme::Http, "a:80", "/"),
-            ("HTTPS://a/b?c#d", Scheme::Https, "a:443", "/b?c"),
-            ("http://a:81?q", Scheme::Http, "a:81", "/?q"),
-            ("http://[::1]/x", Scheme::Http, "[::1]:80", "/x"),
-            ("http://[::1]:8/x", Scheme::Http, "[::1]:8", "/x"),
-            ("http://a/b c/ä%20", Scheme::Http, "a:80", "/b%20c/%C3%A4%20"),
+        for (text, uses_tls, target, path) in [
+            ("http://a", false, "a:80", "/"),
+            ("HTTPS://a/b?c#d", true, "a:443", "/b?c"),
+            ("http://a:81?q", false, "a:81", "/?q"),
+            ("http://[::1]/x", false, "[::1]:80", "/x"),
+            ("http://[::1]:8/x", false, "[::1]:8", "/x"),
+            ("http://a/./b//?c[]=%zz'", false, "a:80", "/./b//?c[]=%zz'"),
+            ("http://a/b c/ä%20", false, "a:80", "/b%20c/%C3%A4%20"),
         ] {
-            assert_eq!(parts(text), (scheme, target.to_owned(), path.to_owned()), "{text}");
+            assert_eq!(parts(text), (uses_tls, target.to_owned(), path.to_owned()), "{text}");
         }
         let url = Url::parse("http://us%65r:p%40ss@a:81/").unwrap();
         assert_eq!(url.user.as_deref(), Some(&b"user:p@ss"[..]));
@@ -225,7 +148,7 @@ mod tests {
             ("", "http a:81 /b/c/d?q"),
         ] {
             let url = base.join(reference).unwrap();
-            let scheme = if url.scheme == Scheme::Http { "http" } else { "https" };
+            let scheme = if url.uses_tls { "https" } else { "http" };
             assert_eq!(format!("{scheme} {} {}", url.target, url.path), joined, "{reference}");
         }
         assert!(base.join("ftp://x/").is_err());

@@ -51,7 +51,7 @@ fn targets(count: u16) -> DnsReply {
         let owner = name("web.service.consul");
         reply.answers.push(Record::from_rdata(owner, 0, RData::SRV(data)));
         let address = RData::A(A(Ipv4Addr::from_bits(u32::from(number))));
-        let text = RData::TXT(TXT::new(vec!["x".repeat(100)]));
+        let text = RData::TXT(TXT::try_from("x".repeat(100)).unwrap());
         for data in [address, text] {
             let record = Record::from_rdata(target.clone(), 0, data);
             reply.additionals.push((usize::from(number), record));
@@ -117,7 +117,7 @@ fn cname_chain_is_complete() {
 #[test]
 fn truncation_is_set_if_a_single_record_does_not_fit() {
     let record = |len| {
-        let text = TXT::new(vec!["x".repeat(250); len]);
+        let text = TXT::try_new(std::iter::repeat_n([b'x'; 250], len)).unwrap();
         Record::from_rdata(name("n1.node.consul"), 0, RData::TXT(text))
     };
     let plain = request(RecordType::TXT, None);

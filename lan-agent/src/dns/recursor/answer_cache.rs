@@ -1,15 +1,12 @@
 //! Caches the answers of recursors.
 //!
 //! An answer is cached for the shortest TTL of its records, a negative one as long as the SOA
-//! record of the zone allows (RFC 2308). If the cache is full, the oldest answer is removed.
+//! record of the zone allows (RFC 2308).
 
-use std::{
-    collections::{HashMap, VecDeque},
-    time::Duration,
-};
+use std::time::Duration;
 
 use hickory_proto::rr::{RData, Record};
-use host::metrics::count_overflow;
+use quick_cache::sync::Cache;
 use tokio::time::Instant;
 
 use super::RecursorQuestion;
@@ -24,13 +21,9 @@ const RECORDS_MAX: usize = 32;
 /// Longest time in the cache, whatever the TTL.
 const AGE_MAX: Duration = Duration::from_secs(3600);
 
-#[derive(Default)]
-pub(super) struct RecursorCache {
-    by_question: HashMap<RecursorQuestion, CachedReply>,
-    /// Each question once, the oldest first.
-    insertion_order: VecDeque<RecursorQuestion>,
-}
+pub(super) struct RecursorCache(Cache<RecursorQuestion, CachedReply>);
 
+#[derive(Clone)]
 struct CachedReply {
     reply: DnsReply,
     stored_at: Instant,
@@ -40,10 +33,9 @@ struct CachedReply {
 impl RecursorCache {
     /// Returns a cached answer with the remaining TTLs.
     pub(super) fn get(&self, question: &RecursorQuestion, now: Instant) -> Option<DnsReply> {
-        let entry =
-            self.by_question.get(&cache_key(question)).filter(|entry| now < entry.expires_at)?;
+        let entry = self.0.get(&cache_key(question)).filter(|entry| now < entry.expires_at)?;
         let age = u32::try_from(now.duration_since(entry.stored_at).as_secs()).unwrap_or(u32::MAX);
-        let mut reply = entry.reply.clone();
+        let mut reply = entry.reply;
         for record in all_records(&mut reply) {
             record.decrement_ttl(age);
         }
@@ -51,23 +43,20 @@ impl RecursorCache {
     }
 
     /// Caches an answer if its TTL allows it.
-    pub(super) fn put(&mut self, question: &RecursorQuestion, reply: &DnsReply, now: Instant) {
+    pub(super) fn put(&self, question: &RecursorQuestion, reply: &DnsReply, now: Instant) {
         let allowed = cache_time(reply).min(AGE_MAX);
         let records = reply.answers.len() + reply.authorities.len() + reply.additionals.len();
         if allowed.is_zero() || records > RECORDS_MAX {
             return;
         }
         let entry = CachedReply { reply: reply.clone(), stored_at: now, expires_at: now + allowed };
-        let key = cache_key(question);
-        if self.by_question.insert(key.clone(), entry).is_none() {
-            self.insertion_order.push_back(key);
-        }
-        while self.by_question.len() > ANSWERS_MAX {
-            let Some(oldest) = self.insertion_order.pop_front() else { return };
-            if self.by_question.remove(&oldest).is_some_and(|entry| now < entry.expires_at) {
-                count_overflow("recursor_answers");
-            }
-        }
+        self.0.insert(cache_key(question), entry);
+    }
+}
+
+impl Default for RecursorCache {
+    fn default() -> Self {
+        Self(Cache::new(ANSWERS_MAX))
     }
 }
 
@@ -131,7 +120,7 @@ mod tests {
 
     #[test]
     fn answer_is_cached_for_the_shortest_ttl() {
-        let mut cache = RecursorCache::default();
+        let cache = RecursorCache::default();
         let now = Instant::now();
         cache.put(&query("a.example."), &found(&[9, 5]), now);
         let left = cache.get(&query("A.Example."), after(now, 4)).unwrap();
@@ -144,7 +133,7 @@ mod tests {
 
     #[test]
     fn negative_answer_is_cached_for_the_soa_minimum() {
-        let mut cache = RecursorCache::default();
+        let cache = RecursorCache::default();
         let now = Instant::now();
         let soa = SOA::new(Name::root(), Name::root(), 1, 2, 3, 4, 6);
         let none = DnsReply {
@@ -160,25 +149,20 @@ mod tests {
     }
 
     #[test]
-    fn oldest_answer_is_evicted_and_large_ones_are_not_cached() {
-        let mut cache = RecursorCache::default();
+    fn answers_are_limited_in_number_and_size() {
+        let cache = RecursorCache::default();
         let now = Instant::now();
-        for number in 0..ANSWERS_MAX + 10 {
+        for number in 0..2 * ANSWERS_MAX {
             cache.put(&query(&format!("n{number}.example.")), &found(&[60]), now);
         }
-        assert_eq!(
-            (cache.by_question.len(), cache.insertion_order.len()),
-            (ANSWERS_MAX, ANSWERS_MAX)
-        );
-        assert!(cache.get(&query("n9.example."), now).is_none());
-        assert!(cache.get(&query("n10.example."), now).is_some());
+        assert!((ANSWERS_MAX / 2..=ANSWERS_MAX).contains(&cache.0.len()));
         cache.put(&query("large.example."), &found(&[60; RECORDS_MAX + 1]), now);
         assert!(cache.get(&query("large.example."), now).is_none());
     }
 
     #[test]
     fn answers_are_cached_for_at_most_an_hour() {
-        let mut cache = RecursorCache::default();
+        let cache = RecursorCache::default();
         let now = Instant::now();
         cache.put(&query("a.example."), &found(&[u32::MAX]), now);
         assert!(cache.get(&query("a.example."), after(now, 3599)).is_some());

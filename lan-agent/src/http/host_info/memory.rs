@@ -3,83 +3,72 @@
 //! As in Consul, used memory excludes free memory and caches. Fields of other operating systems are
 //! 0.
 
+use procfs_core::Meminfo;
 use serde_json::{Value, json};
 
 use super::percent;
 
-/// JSON field and its name in `/proc/meminfo`; empty if Linux does not have it.
-const FIELDS: [(&str, &str); 29] = [
-    ("active", "Active"),
-    ("inactive", "Inactive"),
-    ("wired", ""),
-    ("laundry", ""),
-    ("buffers", "Buffers"),
-    ("cached", ""),
-    ("writeback", "Writeback"),
-    ("dirty", "Dirty"),
-    ("writebacktmp", "WritebackTmp"),
-    ("shared", "Shmem"),
-    ("slab", "Slab"),
-    ("sreclaimable", "SReclaimable"),
-    ("sunreclaim", "SUnreclaim"),
-    ("pagetables", "PageTables"),
-    ("swapcached", "SwapCached"),
-    ("commitlimit", "CommitLimit"),
-    ("committedas", "Committed_AS"),
-    ("hightotal", "HighTotal"),
-    ("highfree", "HighFree"),
-    ("lowtotal", "LowTotal"),
-    ("lowfree", "LowFree"),
-    ("swaptotal", "SwapTotal"),
-    ("swapfree", "SwapFree"),
-    ("mapped", "Mapped"),
-    ("vmalloctotal", "VmallocTotal"),
-    ("vmallocused", "VmallocUsed"),
-    ("vmallocchunk", "VmallocChunk"),
-    ("hugepagestotal", "HugePages_Total"),
-    ("hugepagesfree", "HugePages_Free"),
-];
-
-pub(super) fn describe(meminfo: &str) -> Value {
-    let bytes = |name: &str| bytes(meminfo, name);
-    let total = bytes("MemTotal");
-    let free = bytes("MemFree");
-    let cached = bytes("Cached").saturating_add(bytes("SReclaimable"));
-    let idle = free.saturating_add(bytes("Buffers")).saturating_add(cached);
-    let used = total.saturating_sub(idle);
-    let mut shown = json!({
-        "total": total,
-        "available": bytes("MemAvailable"),
+pub(super) fn describe(info: &Meminfo) -> Value {
+    let cached = info.cached + info.s_reclaimable.unwrap_or(0);
+    let used = info.mem_total.saturating_sub(info.mem_free + info.buffers + cached);
+    json!({
+        "total": info.mem_total,
+        "available": info.mem_available.unwrap_or(0),
         "used": used,
-        "usedPercent": percent(used, total),
-        "free": free,
-    });
-    for (field, name) in FIELDS {
-        let value = if field == "cached" { cached } else { bytes(name) };
-        shown[field] = value.into();
-    }
-    shown["hugepagesize"] = bytes("Hugepagesize").into();
-    shown
-}
-
-/// Returns a value in bytes, or a plain count if it has no unit.
-fn bytes(meminfo: &str, name: &str) -> u64 {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    let mut words = line.unwrap_or_default().split_whitespace();
-    let number = words.next().and_then(|word| word.parse::<u64>().ok()).unwrap_or(0);
-    if words.next() == Some("kB") { number.saturating_mul(1024) } else { number }
+        "usedPercent": percent(used, info.mem_total),
+        "free": info.mem_free,
+        "active": info.active,
+        "inactive": info.inactive,
+        "wired": 0,
+        "laundry": 0,
+        "buffers": info.buffers,
+        "cached": cached,
+        "writeback": info.writeback,
+        "dirty": info.dirty,
+        "writebacktmp": info.writeback_tmp.unwrap_or(0),
+        "shared": info.shmem.unwrap_or(0),
+        "slab": info.slab,
+        "sreclaimable": info.s_reclaimable.unwrap_or(0),
+        "sunreclaim": info.s_unreclaim.unwrap_or(0),
+        "pagetables": info.page_tables.unwrap_or(0),
+        "swapcached": info.swap_cached,
+        "commitlimit": info.commit_limit.unwrap_or(0),
+        "committedas": info.committed_as,
+        "hightotal": info.high_total.unwrap_or(0),
+        "highfree": info.high_free.unwrap_or(0),
+        "lowtotal": info.low_total.unwrap_or(0),
+        "lowfree": info.low_free.unwrap_or(0),
+        "swaptotal": info.swap_total,
+        "swapfree": info.swap_free,
+        "mapped": info.mapped,
+        "vmalloctotal": info.vmalloc_total,
+        "vmallocused": info.vmalloc_used,
+        "vmallocchunk": info.vmalloc_chunk,
+        "hugepagestotal": info.hugepages_total.unwrap_or(0),
+        "hugepagesfree": info.hugepages_free.unwrap_or(0),
+        "hugepagesize": info.hugepagesize.unwrap_or(0),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn this_machine() -> Meminfo {
+        procfs_core::FromRead::from_file("/proc/meminfo").unwrap()
+    }
+
     #[test]
     fn used_memory_excludes_caches_and_free_memory() {
-        let shown = describe(
-            "MemTotal:  1000 kB\nMemFree: 100 kB\nMemAvailable:  250 kB\nBuffers: 50 kB\n\
-             Cached: 300 kB\nSReclaimable: 50 kB\nHugePages_Total:       7\n",
-        );
+        let mut info = this_machine();
+        info.mem_total = 1_024_000;
+        info.mem_free = 102_400;
+        info.mem_available = Some(256_000);
+        info.buffers = 51_200;
+        info.cached = 307_200;
+        info.s_reclaimable = Some(51_200);
+        info.hugepages_total = Some(7);
+        let shown = describe(&info);
         assert_eq!(shown["total"], 1_024_000);
         assert_eq!(shown["available"], 256_000);
         assert_eq!(shown["cached"], 358_400);
@@ -89,7 +78,7 @@ mod tests {
 
     #[test]
     fn fields_match_consul() {
-        let shown = describe("");
+        let shown = describe(&this_machine());
         let fields: Vec<&str> = shown.as_object().unwrap().keys().map(String::as_str).collect();
         let consul = "total available used usedPercent free active inactive wired laundry buffers \
                       cached writeback dirty writebacktmp shared slab sreclaimable sunreclaim \
@@ -97,10 +86,5 @@ mod tests {
                       lowfree swaptotal swapfree mapped vmalloctotal vmallocused vmallocchunk \
                       hugepagestotal hugepagesfree hugepagesize";
         assert_eq!(fields.join(" "), consul);
-    }
-
-    #[test]
-    fn invalid_text_counts_as_zero() {
-        assert_eq!(describe("MemTotal: x\nMemFree\n:")["total"], 0);
     }
 }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use flate2::{Compression, write::GzEncoder};
+use prost::Message;
 
 /// Equal samples.
 pub(super) struct Stack {
@@ -16,9 +17,48 @@ pub(super) struct Stack {
     pub(super) count: u64,
 }
 
-/// A message of Protocol Buffers.
-#[derive(Default)]
-struct Message(Vec<u8>);
+#[derive(Message)]
+struct Profile {
+    #[prost(message, repeated, tag = "1")]
+    sample_types: Vec<Pair>,
+    #[prost(message, repeated, tag = "2")]
+    samples: Vec<Sample>,
+    #[prost(message, repeated, tag = "4")]
+    locations: Vec<Location>,
+    #[prost(message, repeated, tag = "5")]
+    functions: Vec<Pair>,
+    #[prost(string, repeated, tag = "6")]
+    strings: Vec<String>,
+    #[prost(uint64, tag = "10")]
+    duration_ns: u64,
+    #[prost(message, required, tag = "11")]
+    period_type: Pair,
+    #[prost(uint64, tag = "12")]
+    period_ns: u64,
+}
+
+#[derive(Message)]
+struct Sample {
+    #[prost(uint64, repeated, tag = "1")]
+    locations: Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    values: Vec<u64>,
+    #[prost(message, required, tag = "3")]
+    label: Pair,
+}
+
+#[derive(Message)]
+struct Location {
+    #[prost(uint64, tag = "1")]
+    id: u64,
+    #[prost(message, required, tag = "4")]
+    line: Pair,
+}
+
+/// The start of four messages: `ValueType` (type, unit), `Label` (key, text), `Function` (ID, name) and `Line` (function,
+/// number).
+#[derive(Clone, Copy, Message)]
+struct Pair(#[prost(uint64, tag = "1")] u64, #[prost(uint64, tag = "2")] u64);
 
 /// Each text is stored once. Messages refer to it by its number.
 struct StringTable<'a> {
@@ -38,35 +78,27 @@ pub(super) fn encode(
     strings.number("");
     let [samples, count, cpu, nanoseconds, thread] =
         ["samples", "count", "cpu", "nanoseconds", "thread"].map(|text| strings.number(text));
-    let cpu_type = Message::default().integer(1, cpu).integer(2, nanoseconds);
-    let mut profile = Message::default()
-        .message(1, &Message::default().integer(1, samples).integer(2, count))
-        .message(1, &cpu_type);
+    let cpu_type = Pair(cpu, nanoseconds);
+    let sample_types = vec![Pair(samples, count), cpu_type];
+    let samples = Vec::from_iter(stacks.iter().map(|stack| Sample {
+        locations: stack.functions.iter().map(|function| strings.number(function)).collect(),
+        values: vec![stack.count, stack.count * period],
+        label: Pair(thread, strings.number(&stack.thread)),
+    }));
     // A function and its location have the number of its name.
-    let mut functions = BTreeSet::new();
-    for stack in stacks {
-        let mut sample = Message::default();
-        for function in &stack.functions {
-            let number = strings.number(function);
-            functions.insert(number);
-            sample = sample.integer(1, number);
-        }
-        let label = Message::default().integer(1, thread).integer(2, strings.number(&stack.thread));
-        let sample = sample.integer(2, stack.count).integer(2, stack.count * period);
-        profile = profile.message(2, &sample.message(3, &label));
-    }
-    for number in functions {
-        let line = Message::default().integer(1, number);
-        profile = profile
-            .message(4, &Message::default().integer(1, number).message(4, &line))
-            .message(5, &Message::default().integer(1, number).integer(2, number));
-    }
-    for text in &strings.texts {
-        profile = profile.bytes(6, text.as_bytes());
-    }
-    let profile = profile.integer(10, nanos(duration)).message(11, &cpu_type).integer(12, period);
+    let ids = BTreeSet::from_iter(samples.iter().flat_map(|sample| sample.locations.clone()));
+    let profile = Profile {
+        sample_types,
+        samples,
+        locations: ids.iter().map(|&id| Location { id, line: Pair(id, 0) }).collect(),
+        functions: ids.iter().map(|&id| Pair(id, id)).collect(),
+        strings: strings.texts.into_iter().map(str::to_owned).collect(),
+        duration_ns: nanos(duration),
+        period_type: cpu_type,
+        period_ns: period,
+    };
     let mut compressed = GzEncoder::new(Vec::new(), Compression::default());
-    compressed.write_all(&profile.0)?;
+    compressed.write_all(&profile.encode_to_vec())?;
     compressed.finish()
 }
 
@@ -84,34 +116,6 @@ impl<'a> StringTable<'a> {
     }
 }
 
-impl Message {
-    fn integer(mut self, field: u64, value: u64) -> Self {
-        self.varint(field << 3);
-        self.varint(value);
-        self
-    }
-
-    fn bytes(mut self, field: u64, content: &[u8]) -> Self {
-        self.varint(field << 3 | 2);
-        self.varint(content.len() as u64);
-        self.0.extend_from_slice(content);
-        self
-    }
-
-    fn message(self, field: u64, message: &Self) -> Self {
-        self.bytes(field, &message.0)
-    }
-
-    /// Appends an integer with 7 bits per byte, the lowest first.
-    fn varint(&mut self, mut value: u64) {
-        while value >= 0x80 {
-            self.0.push(value as u8 | 0x80);
-            value >>= 7;
-        }
-        self.0.push(value as u8);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Read;
@@ -119,25 +123,6 @@ mod tests {
     use flate2::read::GzDecoder;
 
     use super::*;
-
-    /// Splits a message into its fields: number, integer and content.
-    fn fields(mut bytes: &[u8]) -> Vec<(u64, u64, &[u8])> {
-        fn varint(bytes: &mut &[u8]) -> u64 {
-            let len = bytes.iter().position(|byte| byte & 0x80 == 0).unwrap() + 1;
-            let (value, rest) = bytes.split_at(len);
-            *bytes = rest;
-            value.iter().rev().fold(0, |sum, byte| sum << 7 | u64::from(byte & 0x7f))
-        }
-        let mut fields = Vec::new();
-        while !bytes.is_empty() {
-            let tag = varint(&mut bytes);
-            let value = varint(&mut bytes);
-            let (content, rest) = bytes.split_at(if tag & 7 == 2 { value as usize } else { 0 });
-            fields.push((tag >> 3, value, content));
-            bytes = rest;
-        }
-        fields
-    }
 
     #[test]
     fn profile_can_be_decoded() {
@@ -151,29 +136,16 @@ mod tests {
         let encoded = encode(&stacks, period, Duration::from_secs(3)).unwrap();
         let mut profile = Vec::new();
         GzDecoder::new(&encoded[..]).read_to_end(&mut profile).unwrap();
-        let profile = fields(&profile);
-        let all = |number| {
-            profile.iter().filter(move |field| field.0 == number).map(|(_, _, content)| *content)
+        let profile = Profile::decode(&profile[..]).unwrap();
+        assert_eq!(profile.strings[0], "");
+        let name = |id: &u64| {
+            let location = profile.locations.iter().find(|location| location.id == *id).unwrap();
+            let function = profile.functions.iter().find(|function| function.0 == location.line.0);
+            &*profile.strings[function.unwrap().1 as usize]
         };
-        let strings: Vec<&str> = all(6).map(|text| std::str::from_utf8(text).unwrap()).collect();
-        assert_eq!(strings[0], "");
-        let name = |location: u64| {
-            let find = |message, id| {
-                let found = all(message).map(fields).find(|fields| fields[0].1 == id);
-                found.unwrap()
-            };
-            let function = fields(find(4, location)[1].2)[0].1;
-            strings[find(5, function)[1].1 as usize]
-        };
-        let samples: Vec<(Vec<&str>, Vec<u64>)> = all(2)
-            .map(|sample| {
-                let sample = fields(sample);
-                let values = |number| {
-                    sample.iter().filter(move |field| field.0 == number).map(|field| field.1)
-                };
-                (values(1).map(name).collect(), values(2).collect())
-            })
-            .collect();
+        let samples = Vec::from_iter(profile.samples.iter().map(|sample| {
+            (Vec::from_iter(sample.locations.iter().map(name)), sample.values.clone())
+        }));
         assert_eq!(
             samples,
             [(vec!["parse", "main"], vec![300, 3_000_000_000]), (vec!["a"], vec![1, 10_000_000])]

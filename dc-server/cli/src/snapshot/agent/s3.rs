@@ -59,7 +59,7 @@ impl S3Storage {
             // Reports an unusable CA bundle at the start.
             http::connector(&environment)?;
         }
-        let client = AwsClient::new(environment, "s3", region, credentials);
+        let client = AwsClient::new(environment, "s3", &region, credentials);
         Ok(Self { settings, bucket, client })
     }
 
@@ -209,8 +209,7 @@ impl S3Storage {
             // Buckets with Object Lock require a checksum. All storage knows this one.
             headers.push(("content-md5", STANDARD.encode(Md5::digest(&body))));
         }
-        let mut request = AwsRequest::new(method, url.as_str())?;
-        request.headers.extend(headers);
+        let mut request = AwsRequest::new(method, url.as_str(), &headers)?;
         request.body = body;
         request.timeout = REQUEST_TIMEOUT;
         self.client.send(request).await

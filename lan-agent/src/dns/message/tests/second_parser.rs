@@ -22,7 +22,7 @@ fn data(kind: usize, host: Name, text_len: usize) -> RData {
         4 => RData::PTR(PTR(host)),
         5 => RData::NS(NS(host)),
         6 => RData::SOA(SOA::new(host.clone(), host, 1, 2, 3, 4, 5)),
-        7 => RData::TXT(TXT::from_bytes(text.chunks(255).collect())),
+        7 => RData::TXT(TXT::try_new(text.chunks(255)).unwrap()),
         8 => RData::MX(MX::new(1, host)),
         9 => RData::Unknown { code: RecordType::Unknown(65_280), rdata: NULL::with(text) },
         _ => RData::Update0(RecordType::NULL),

@@ -10,7 +10,6 @@ mod health_check;
 mod plan_runner;
 mod progress;
 mod snapshot;
-mod status;
 mod topology;
 mod validate;
 
@@ -29,7 +28,6 @@ pub static COMMANDS: &[&CliCommand] = &[
     &health_check::COMMAND,
     &snapshot::decode::COMMAND,
     &snapshot::inspect::COMMAND,
-    &status::COMMAND,
     &topology::COMMAND,
     &validate::COMMAND,
 ];

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use client::{AgentConnection, ApiRequest};
+use findings::Summary;
 use hickory_proto::{
     op::{Edns, Message, Query},
     rr::{Name, RData, RecordType},
@@ -15,7 +16,6 @@ use lan_agent::{
     http::in_process,
 };
 use serde_json::Value;
-use web_ui::summary::{Summary, SummaryReader};
 
 use crate::simulated_cluster::SimulatedCluster;
 
@@ -120,7 +120,7 @@ impl Callers {
 
     /// Returns what `causeway status` says at the first agent.
     pub async fn status(self) -> Summary {
-        SummaryReader::new(self.ordinary[0].another()).read().await.unwrap()
+        cli::status::read(&mut self.ordinary[0].another()).await.unwrap()
     }
 
     async fn look_up(&self, caller: usize, client: Client) -> Choice {

@@ -1,16 +1,17 @@
 //! `config write|read|list|delete`: manage configuration entries.
 
-use std::fs;
-
-use std::io::Write;
+use std::{collections::BTreeSet, fs, io::Write};
 
 use anyhow::{anyhow, bail, ensure};
-use client::go_error_text;
+use api::config_entry::ConfigEntryDefinition;
+use client::{go_error_text, response::ApiResponse};
 use primitives::text;
 use serde_json::Value;
+use topology::Datacenter;
 
 use super::{
     CliCommand, FILTER, Invocation, JSON_INDENT,
+    api_client::ApiClient,
     config_text::SourceText,
     flags::{ArgumentCount, Flag},
     kv::{MODIFY_INDEX, strict_cas},
@@ -49,8 +50,8 @@ fn write(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let kind = text_field(&entry, "kind");
     let name = text_field(&entry, "name");
     let query = cas.as_deref().map(|index| ("cas", index));
-    let is_written = call
-        .client()?
+    let mut client = call.client()?;
+    let is_written = client
         .put("/v1/config", query.as_slice(), entry.to_string())
         .read_success(format!("Error writing config entry {kind}/{name}"))?;
     ensure!(
@@ -60,9 +61,39 @@ fn write(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     for field in api::config_entry::effects::of_entry(&entry) {
         writeln!(call.io.err, "Warning: {field} is stored, but has no effect in Causeway")?;
     }
+    warn_of_unknown_datacenters(call, &mut client, &entry)?;
     // The entry `mesh` needs no name.
     let name = if name.is_empty() { &kind } else { &name };
     call.print(format!("Config entry written: {kind}/{name}"))
+}
+
+/// A resolver may name a datacenter that joins later, but more often such a name is a typing error.
+fn warn_of_unknown_datacenters(
+    call: &mut Invocation<'_>,
+    client: &mut ApiClient,
+    entry: &Value,
+) -> anyhow::Result<()> {
+    let definition = ConfigEntryDefinition::from_json(entry).ok();
+    let resolver = definition.iter().filter_map(ConfigEntryDefinition::resolver);
+    let mut named =
+        BTreeSet::from_iter(resolver.flat_map(|it| it.datacenters()).map(Datacenter::as_str));
+    if named.is_empty() {
+        return Ok(());
+    }
+    // The entry is stored, so the command has succeeded in any case.
+    let known =
+        client.get("/v1/catalog/datacenters", &[]).and_then(ApiResponse::json::<Vec<String>>);
+    let Ok(known) = known else { return Ok(()) };
+
+    named.retain(|name| !known.iter().any(|dc| dc == name));
+    for name in named {
+        let known = known.join(", ");
+        writeln!(
+            call.io.err,
+            "Warning: there is no datacenter {name}, so no lookup can go there. The federation has {known}"
+        )?;
+    }
+    Ok(())
 }
 
 pub(super) const READ: CliCommand = CliCommand {

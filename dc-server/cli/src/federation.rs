@@ -10,6 +10,7 @@ use std::io::Write;
 
 use answers::promotion::LeftBehind;
 use anyhow::Context;
+use findings::membership::missing_primary;
 use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
 
 use super::{
@@ -100,7 +101,8 @@ fn remove(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 
     // The command has succeeded, even if the token may not read the status.
     let status = client.get("/v1/federation/status", &[]).read_json("Error retrieving the status");
-    if let Some(warning) = status.ok().as_ref().and_then(status::warn_of_missing_primary) {
+    if let Some(finding) = status.ok().as_ref().and_then(missing_primary) {
+        let warning = crate::status::brief(call, &finding);
         writeln!(call.io.err, "{warning}")?;
     }
     Ok(())

@@ -23,6 +23,7 @@ pub mod release;
 pub mod secret_pairs;
 pub mod settings_file;
 pub mod snapshot;
+pub mod status;
 pub mod table;
 pub mod terminal;
 
@@ -100,6 +101,7 @@ const COMMANDS: &[&CliCommand] = &[
     &debug::COMMAND,
     &event::COMMAND,
     &exec::COMMAND,
+    &status::COMMAND,
     &failover::EXPLAIN,
     &failover::RETURN,
     &failover::status::COMMAND,

@@ -53,6 +53,10 @@ pub struct LeadershipStatus {
     pub term: u64,
     /// When the role, the leader or the term last changed.
     pub since: Instant,
+    /// When this server learned of the latest leaders, newest first. The first leader after its start does not count.
+    pub elections: [Option<Instant>; 5],
+    /// The last term in which this server has known a leader.
+    led_term: Option<u64>,
 }
 
 /// A member of the cluster.
@@ -128,7 +132,16 @@ pub(super) fn leadership_watch(
 ) -> (OrderedSender<LeadershipStatus>, OrderedReceiver<LeadershipStatus>) {
     let metrics = raft.server_metrics();
     let (role, leader, term) = current_leadership(&metrics.borrow_watched());
-    ordered_watch::channel(LeadershipStatus { role, leader, term, since: Instant::now() })
+    let led_term = leader.map(|_| term);
+    let since = Instant::now();
+    ordered_watch::channel(LeadershipStatus {
+        role,
+        leader,
+        term,
+        since,
+        elections: [None; _],
+        led_term,
+    })
 }
 
 fn current_leadership(metrics: &RaftServerMetrics<TypeConfig>) -> (RaftRole, Option<u64>, u64) {
@@ -171,7 +184,11 @@ fn publish(
         if !unchanged {
             let name = leader.and_then(&name_of).map(|name| name.to_string());
             tracing::info!(role = role.as_str(), leader = name, term, "Raft leadership changed");
-            *last = LeadershipStatus { role, leader, term, since: Instant::now() };
+            *last = LeadershipStatus { role, leader, term, since: Instant::now(), ..*last };
+            if leader.is_some() && last.led_term.replace(term).is_some_and(|before| before < term) {
+                last.elections.rotate_right(1);
+                last.elections[0] = Some(last.since);
+            }
         }
         !unchanged
     });

@@ -27,6 +27,7 @@ mod remote;
 pub mod server_agent;
 mod state_read;
 mod state_write;
+mod status_report;
 mod union;
 
 pub mod request_rates;
@@ -35,6 +36,7 @@ pub mod route;
 use std::{path::PathBuf, pin::pin, sync::Arc, time::Duration};
 
 use api::{
+    acl::Resource,
     catalog::Text,
     ordered_watch::OrderedReceiver,
     rpc::{
@@ -215,6 +217,12 @@ impl Dispatcher {
         let mut answer =
             answer.map_err(|error| self.context.doubt_unknown_datacenter(&request, error));
         self.context.explain_local_token(&request, &mut answer);
+        if origin == Origin::Agent {
+            self.lookups.record_asked(&request, &answer, |service| {
+                let token = self.context.authorize(&request, remote.unwrap_or(&self.context.home));
+                token.is_ok_and(|token| token.may_read(Resource::Service, service))
+            });
+        }
         if let (Some(dc), Ok(answer)) = (remote, &answer) {
             let usage = self.lookups.usage();
             usage.record_request(dc, &request.operation, answer);

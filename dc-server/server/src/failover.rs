@@ -22,7 +22,7 @@
 //! | [`usage`] | what callers look up, and what they use in other datacenters |
 //! | [`returns`] | when lookups move back: hold-down time, steps, relapses, `failover return` |
 //! | [`answers`] | what a caller gets: instances and weights, indexes, blocking queries, the cache |
-//! | [`reports`] | what operators see: log, timeline, metrics, `failover explain`, readiness |
+//! | [`reports`] | what operators see: log, timeline, metrics, `failover explain`, the status, readiness |
 //! | [`drain`] | planned moves: drains, practices and their schedule |
 //! | [`task`] | the loop that updates the facts and, on the leader, stores the records of services |
 //! | [`handlers`] | how the types that handle requests are connected |
@@ -85,7 +85,7 @@ use self::{
     reports::share_log::ShareLog,
     returns::{service_records::MIRRORS_WAIT, survey::Survey},
     signals::Signals,
-    usage::Usage,
+    usage::{Usage, asked::AskedTable},
 };
 use crate::{
     context::access::engine::RequestAccess,
@@ -111,6 +111,7 @@ pub struct Failover {
     order_changes: Option<watch::Receiver<u64>>,
     decisions: Decisions,
     usage: Usage,
+    asked: AskedTable,
     signals: Signals,
     share_log: Mutex<ShareLog>,
     /// Remembers when each answer last changed for tokens with restricted access, so that their indexes do
@@ -167,6 +168,7 @@ impl Failover {
             federation,
             decisions: Decisions::default(),
             usage: Usage::default(),
+            asked: AskedTable::new(),
             signals: Signals::default(),
             share_log: Mutex::default(),
             changes: VisibleChanges::default(),

@@ -226,6 +226,18 @@ impl ReplicatedState {
         &self.queries
     }
 
+    /// Returns the tables with a limit on their size, each with the percentage that it uses.
+    pub fn table_use(&self) -> impl Iterator<Item = (&'static str, usize)> + use<> {
+        [
+            ("global ACL records", self.acl().global().used_percent()),
+            ("local ACL records", self.acl().local().used_percent()),
+            ("configuration entries", self.config_entries().used_percent()),
+            ("prepared queries", self.queries().used_percent()),
+            ("sessions", self.sessions().used_percent()),
+        ]
+        .into_iter()
+    }
+
     /// Returns the records of access control.
     pub fn acl(&self) -> &acl::AclTable {
         &self.acl

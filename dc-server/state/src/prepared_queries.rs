@@ -84,6 +84,11 @@ impl ReplicatedState {
 }
 
 impl PreparedQueryTable {
+    /// Returns the size as a percentage of the limit.
+    pub fn used_percent(&self) -> usize {
+        100 * self.bytes / BYTES_MAX
+    }
+
     /// Returns the index of the last change of any query; 0 if there was none.
     pub fn index(&self) -> u64 {
         self.index

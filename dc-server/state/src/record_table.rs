@@ -169,6 +169,11 @@ impl<D: RecordDefinition> RecordTable<D> {
         self.bytes
     }
 
+    /// Returns the size as a percentage of the limit.
+    pub fn used_percent(&self) -> usize {
+        100 * self.bytes / D::BYTES_MAX
+    }
+
     pub fn is_empty(&self) -> bool {
         self.all().next().is_none()
     }

@@ -86,6 +86,11 @@ impl Session {
 }
 
 impl SessionTable {
+    /// Returns the size as a percentage of the limit.
+    pub fn used_percent(&self) -> usize {
+        100 * self.bytes / BYTES_MAX
+    }
+
     /// Returns the index at which a session was last created or ended, or acquired or lost a lock; 0
     /// before the first one.
     pub fn index(&self) -> u64 {

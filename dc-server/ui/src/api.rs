@@ -4,7 +4,7 @@
 //! leader and for lost datacenters, and tell the age of the data. All reads of a page are recorded, so
 //! that [`Api::wait_for_change`] knows what the page depends on.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use answers::{access::PermissionCheck, failure::Failure};
 use api::{acl::DefaultPolicy, intention::DEFAULT_POLICY_HEADER};
@@ -13,7 +13,6 @@ use axum::{
     http::{Method, Request, Response, StatusCode},
 };
 use bytes::Bytes;
-use client::AgentConnection;
 use futures::future::select_all;
 use host::web_pages::ApiHandle;
 use http_body_util::BodyExt;
@@ -29,9 +28,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Data above this age is reported on the page.
 const AGE_REPORTED: Duration = Duration::from_secs(10);
-
-/// Longer than an agent waits for its servers, so that the answer has the agent's own reason.
-const REMOTE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Why a page, or a part of it, cannot be shown. The text is for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -84,18 +80,11 @@ struct PageReads {
     is_filtered: bool,
 }
 
-/// A connection to an agent that sends one request at a time.
-pub(crate) type SharedConnection = Arc<tokio::sync::Mutex<AgentConnection>>;
-
-enum Agent {
-    /// The agent that serves the page, and the token of the browser session.
-    Local { handle: ApiHandle, token: String },
-    /// The agent of a command, which only reads.
-    Remote(SharedConnection),
-}
-
 pub(crate) struct Api {
-    agent: Agent,
+    /// The agent that serves the page.
+    handle: ApiHandle,
+    /// The token of the browser session.
+    token: String,
     seen: Mutex<PageReads>,
 }
 
@@ -112,11 +101,7 @@ pub(crate) struct ApiAnswer {
 
 impl Api {
     pub(crate) fn new(handle: ApiHandle, token: String) -> Self {
-        Self { agent: Agent::Local { handle, token }, seen: Mutex::default() }
-    }
-
-    pub(crate) fn remote(connection: SharedConnection) -> Self {
-        Self { agent: Agent::Remote(connection), seen: Mutex::default() }
+        Self { handle, token, seen: Mutex::default() }
     }
 
     /// Returns the JSON answer to a read.
@@ -238,21 +223,10 @@ impl Api {
     }
 
     async fn send(&self, method: Method, url: &Url, body: Body) -> ApiAnswer {
-        let (answer, has_token) = match &self.agent {
-            Agent::Local { handle, token } => {
-                (ApiAnswer::from_handle(handle, token, method, url, body).await, !token.is_empty())
-            }
-            Agent::Remote(connection) => {
-                assert_eq!(method, Method::GET, "commands only read through this API");
-                let mut connection = connection.lock().await;
-                let answer = ApiAnswer::from_connection(&mut connection, url).await;
-                (answer, connection.has_token())
-            }
-        };
-
+        let answer = ApiAnswer::from_handle(&self.handle, &self.token, method, url, body).await;
         // Requests without a token do not learn whether records are missing.
         self.seen.lock().is_filtered |=
-            answer.is_filtered || (!has_token && answer.is_denied_by_default);
+            answer.is_filtered || (self.token.is_empty() && answer.is_denied_by_default);
         answer
     }
 
@@ -333,19 +307,6 @@ impl ApiAnswer {
         match request.body(body) {
             Ok(request) => Self::receive(handle.call(request).await).await,
             Err(error) => Self::failed(StatusCode::BAD_REQUEST, error.to_string()),
-        }
-    }
-
-    async fn from_connection(connection: &mut AgentConnection, url: &Url) -> Self {
-        match connection.send_encoded(Method::GET, url.as_str(), Bytes::new(), REMOTE_TIMEOUT).await
-        {
-            Ok(answer) => {
-                let mut response = Response::new(Body::from(answer.body));
-                *response.status_mut() = answer.status;
-                *response.headers_mut() = answer.headers;
-                Self::receive(response).await
-            }
-            Err(error) => Self::failed(StatusCode::BAD_GATEWAY, format!("{error:#}")),
         }
     }
 

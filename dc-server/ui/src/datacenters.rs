@@ -1,38 +1,44 @@
 //! The table of all datacenters, and the matrix of which one reaches which.
 
-use answers::status::{DatacenterStatus, FederationStatus, Health, MatrixCell, MatrixRow};
+use answers::{
+    report::StatusReport,
+    status::{DatacenterStatus, FederationStatus, Health, MatrixCell, MatrixRow},
+};
+use findings::{
+    facts::{Facts, age, is_reachable},
+    overview::backup_age,
+};
 use maud::{Markup, html};
 
 use crate::{
     document::{Context, duration, table},
     health::badge,
-    situation::Situation,
-    status::{age, is_reachable},
 };
 
-pub(crate) fn sections(cx: &Context<'_>, situation: &Situation<'_>) -> Markup {
+pub(crate) fn sections(cx: &Context<'_>, report: &StatusReport) -> Markup {
     html! {
         section aria-labelledby="datacenters" {
             h2 #datacenters { "Datacenters" }
-            (datacenters(cx, situation))
+            (datacenters(cx, report))
         }
-        (matrix(situation.status))
+        (matrix(&report.status))
     }
 }
 
-fn datacenters(cx: &Context<'_>, situation: &Situation<'_>) -> Markup {
+fn datacenters(cx: &Context<'_>, report: &StatusReport) -> Markup {
     html! {
-        (table(&situation.status.datacenters, &[
+        (table(&report.status.datacenters, &[
             ("Datacenter", &|dc| html! {
                 a href=(cx.page_of(&dc.name, "services")) { (dc.name) }
                 @if dc.own { span.note { " this agent" } }
             }),
             ("Health", &|dc| { let health = dc.effective_health().as_str(); badge(health, health) }),
-            ("Since", &|dc| seconds(situation.since(dc).map(|(time, _)| time.as_secs_f64()))),
+            ("Since", &|dc| seconds(report.since(dc).map(|since| since.age.as_secs_f64()))),
             ("Leader", &|dc| html! { (dc.leader.as_deref().unwrap_or("unknown")) }),
             ("Servers up", &|dc| { let (up, all) = dc.servers_up(); html! { (up) " of " (all) } }),
             ("Round trip", &|dc| html! { (millis(dc.rtt.filter(|_| is_reachable(dc.effective_health())))) }),
             ("Age of the mirror", &|dc| mirror_age(dc)),
+            ("Last backup", &|dc| html! { (backup_age(report, &dc.name)) }),
         ]))
     }
 }

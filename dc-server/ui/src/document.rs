@@ -13,6 +13,7 @@ use axum::{
     http::{HeaderValue, Method, Response, StatusCode, header},
     response::IntoResponse,
 };
+use findings::wording::format_age;
 use maud::{DOCTYPE, Markup, html};
 use tokio::sync::OnceCell;
 
@@ -364,14 +365,7 @@ fn old_data(old: &[OldData]) -> Markup {
 
 /// Writes a duration that grows while the page is shown.
 pub(crate) fn duration(time: Duration) -> Markup {
-    let seconds = time.as_secs();
-    let text = match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7200 => format!("{} min", seconds / 60),
-        7200..172_800 => format!("{} h", seconds / 3600),
-        _ => format!("{} days", seconds / 86_400),
-    };
-    html! { time datetime={ "PT" (seconds) "S" } { (text) } }
+    html! { time datetime={ "PT" (time.as_secs()) "S" } { (format_age(time)) } }
 }
 
 pub(crate) fn respond(status: StatusCode, html: String) -> Response<Body> {

@@ -2,8 +2,15 @@
 
 use std::cmp::Reverse;
 
-use answers::forecast::{
-    AnsweringInstances, Answers, CallerReport, FailoverReport, LookupOutcome, Reason, ServiceReport,
+use answers::{
+    forecast::{
+        AnsweringInstances, CallerReport, FailoverReport, LookupOutcome, Reason, ServiceReport,
+    },
+    report::LookupReport,
+};
+use findings::{
+    lookups::{self, explanation},
+    wording::{selection, sentence},
 };
 use maud::{Markup, html};
 
@@ -12,30 +19,7 @@ use crate::{
     document::Context,
     health::badge,
     links::Url,
-    wording::{count, selection, sentence},
 };
-
-/// The lookups of one service from one datacenter.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Lookups<'a> {
-    pub(crate) service: &'a str,
-    pub(crate) caller: &'a CallerReport,
-}
-
-impl<'a> Lookups<'a> {
-    /// Returns the datacenter whose unconfirmed instances the callers get, because there are no others.
-    pub(crate) fn last_resort(self) -> Option<&'a str> {
-        let group = self.caller.answers.unconfirmed.iter().find(|group| group.last_resort)?;
-        Some(group.datacenter.as_str())
-    }
-}
-
-/// Returns the lookups of all services that say something about their service.
-pub(crate) fn lookups(report: &FailoverReport) -> impl Iterator<Item = Lookups<'_>> {
-    report.services.iter().flat_map(|report| {
-        report.relevant_lookups().map(|caller| Lookups { service: &report.service, caller })
-    })
-}
 
 /// Returns the services of which an operator should know, with the callers that notice something;
 /// the worst first.
@@ -57,7 +41,7 @@ pub(crate) fn notable(report: &FailoverReport) -> Vec<ServiceReport> {
     notable
 }
 
-fn is_as_configured(caller: &CallerReport) -> bool {
+pub(crate) fn is_as_configured(caller: &CallerReport) -> bool {
     matches!(caller.answers.reason, Reason::Requested | Reason::Weights | Reason::NotRegistered)
 }
 
@@ -87,32 +71,6 @@ pub(crate) fn state_badge(caller: &CallerReport) -> Markup {
         Reason::Drained => badge("planned", &format!("{part}drained")),
         _ => badge("warning", &format!("{part}failed over")),
     }
-}
-
-/// Says why the lookups go where they go now.
-pub(crate) fn explanation(answers: &Answers) -> String {
-    let general = match answers.reason {
-        Reason::NoPolicy => "no failover policy leads to another datacenter",
-        Reason::NoSubstitute => "no other datacenter of the policy can take over",
-        Reason::NoMirror => "the instances of a remote datacenter are not known yet",
-        Reason::ChecksIgnored => "more checks fail than failover.max_failing allows",
-        _ if !answers.ceilings.is_empty() || !answers.unconfirmed.is_empty() => "",
-        Reason::WouldOverload => "instances are missing",
-        Reason::Weights => "the policy divides the lookups",
-        Reason::NotRegistered => "the service is not registered in the callers' datacenter",
-        Reason::TooFewHealthy => "the preferred datacenter has too few healthy instances",
-        Reason::Unknown => "the servers give a reason that this version does not know",
-        _ => "the servers give no reason",
-    };
-    let texts = answers.ceilings.iter().map(|ceiling| match ceiling.reason {
-        // The servers say "is drained" from the first step on, which sounds safe to switch off.
-        Reason::Drained => format!("{} is in a drain", ceiling.datacenter),
-        _ => ceiling.text.clone(),
-    });
-    let overload = answers.overload.as_ref().map(|overload| overload.text.clone());
-    let unconfirmed = answers.unconfirmed.iter().map(|group| group.text.clone());
-    let texts = texts.chain([general.to_owned()]).chain(unconfirmed).chain(overload);
-    Vec::from_iter(texts.filter(|text| !text.is_empty())).join("; ")
 }
 
 /// Returns where services are looked up, without the datacenters that are assumed to be lost. `service`
@@ -147,12 +105,9 @@ pub(crate) fn figures(report: &FailoverReport) -> Markup {
 pub(crate) fn answering(groups: &[AnsweringInstances], service: &str) -> Markup {
     html! {
         @if groups.is_empty() { "no healthy instance" }
-        @for (nth, group) in groups.iter().enumerate() {
+        @for (nth, group) in lookups::answering(groups, service).iter().enumerate() {
             @if nth > 0 { ", " }
-            @if *group.service != *service { (group.service) " in " }
-            (group.datacenter)
-            @if let Some(share @ ..100) = group.share { "\u{a0}" (share) "\u{a0}%" }
-            " " span.note { "(" (count(group.instances, "instance").replace(' ', "\u{a0}")) ")" }
+            (group.replace(' ', "\u{a0}"))
         }
     }
 }
@@ -175,15 +130,8 @@ pub(crate) fn table<'a>(
             }
             tbody {
                 @for service in services {
-                    @for caller in service.all_lookups() {
-                        tr {
-                            td data-name="Service" { a href=(cx.page_of(caller.datacenter.as_str(), "services").name(&service.service)) { (service.service) } }
-                            td data-name="Callers in" { (caller.datacenter) (selection(&caller.answers.lookup)) }
-                            td data-name="Answered by" { (answering(&caller.answers.now, &service.service)) }
-                            @if changes { td data-name="Then" { (answering(&caller.answers.then, &service.service)) } }
-                            td data-name="Result" { (result(service, caller, changes)) }
-                        }
-                    }
+                    @let overload = service.load.filter(|_| service.outcome == LookupOutcome::Overloaded);
+                    @for caller in service.all_lookups() { (row(cx, &service.service, caller, overload, changes)) }
                     @if service.callers.is_empty() {
                         tr {
                             td data-name="Service" { a href=(cx.page_of("*", "services").with("q", &service.service)) { (service.service) } }
@@ -198,12 +146,40 @@ pub(crate) fn table<'a>(
     }
 }
 
-fn result(service: &ServiceReport, caller: &CallerReport, is_forecast: bool) -> Markup {
-    let overloaded = service.outcome == LookupOutcome::Overloaded
-        && matches!(caller.outcome, LookupOutcome::Own | LookupOutcome::Elsewhere);
+/// Shows who answers some lookups now.
+pub(crate) fn current_table(cx: &Context<'_>, lookups: &[&LookupReport]) -> Markup {
+    html! {
+        table.rows.lookups {
+            thead { tr { th { "Service" } th { "Callers in" } th { "Answered by" } th { "Result" } } }
+            tbody { @for lookup in lookups { (row(cx, &lookup.service, &lookup.caller, None, false)) } }
+        }
+    }
+}
+
+/// `overload` is the load of a service that would be overloaded.
+fn row(
+    cx: &Context<'_>,
+    service: &str,
+    caller: &CallerReport,
+    overload: Option<f64>,
+    is_forecast: bool,
+) -> Markup {
+    html! {
+        tr {
+            td data-name="Service" { a href=(cx.page_of(caller.datacenter.as_str(), "services").name(service)) { (service) } }
+            td data-name="Callers in" { (caller.datacenter) (selection(&caller.answers.lookup)) }
+            td data-name="Answered by" { (answering(&caller.answers.now, service)) }
+            @if is_forecast { td data-name="Then" { (answering(&caller.answers.then, service)) } }
+            td data-name="Result" { (result(caller, overload, is_forecast)) }
+        }
+    }
+}
+
+fn result(caller: &CallerReport, overload: Option<f64>, is_forecast: bool) -> Markup {
+    let is_answered = matches!(caller.outcome, LookupOutcome::Own | LookupOutcome::Elsewhere);
     html! {
         @if is_forecast { (outcome_badge(caller.outcome)) } @else { (state_badge(caller)) }
-        @if let Some(load) = service.load.filter(|_| overloaded) {
+        @if let Some(load) = overload.filter(|_| is_answered) {
             " " (badge("warning", &format!("{load:.1} times the load")))
         }
         @if !is_forecast && caller.answers.reason != Reason::Requested {

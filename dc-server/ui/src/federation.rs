@@ -1,25 +1,23 @@
-//! The start page. Its first screen has the most urgent advice beside a picture of the traffic. The affected
+//! The start page. Its first screen has the most urgent finding beside a picture of the traffic. The affected
 //! services, the latest incidents and the state of each datacenter follow.
 
-use answers::{agent::Member, forecast::FailoverReport};
+use answers::{agent::Member, forecast::LookupOutcome, report::StatusReport};
+use findings::{Note, State, Summary, overview};
 use maud::{Markup, html};
 use topology::MemberStatus;
 
 use crate::{
-    advice::{Advice, Medium, advise, overview},
     api::PageError,
     datacenters,
     document::{Context, Page, Section, sign_in_url, table},
-    error_rates, failover,
+    error_rates, failover, finding,
     health::badge,
     links::{Url, encode},
-    readiness,
-    situation::Situation,
-    timeline, traffic_map,
+    readiness, timeline, traffic_map,
 };
 
-/// Services in the table. The page "What if" has all.
-const SERVICES_SHOWN: usize = 8;
+/// Rows in each table. The page "What if" has all services.
+const ROWS_SHOWN: usize = 8;
 
 pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
     let status = match cx.federation().await {
@@ -27,37 +25,54 @@ pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
         Err(error) if error.is_denied() => return Err(error.clone()),
         Err(error) => return Ok(without_servers(cx, error).await),
     };
-    let (situation, reports) =
-        tokio::join!(Situation::read(cx.api, status), readiness::read(cx.api, status));
-    let advice = advise(Medium::Page(cx), &situation);
-    let (class, title) = overview::headline(&situation, advice.first());
+    let (report, readiness, incidents) = tokio::join!(
+        cx.api.poll::<StatusReport>(Url::new("/v1/federation/report").with("stale", "")),
+        readiness::read(cx.api, status),
+        timeline::recent(cx),
+    );
+    let report = report?;
+    let summary = Summary::new(&report);
+    let class = class(summary.state);
     let content = html! {
-        h1 class={ "state " (class) } { (title) }
+        h1 class={ "state " (class) } { (summary.headline) }
         div.overview {
             div {
                 div class={ "notice " (class) } {
-                    @if situation.is_filtered { (hidden_services(cx)) }
-                    (advice.first().map_or_else(|| all_clear(cx, &situation, &reports), Advice::show))
+                    @if report.filtered { (hidden_services(cx)) }
+                    @if let Some(first) = summary.problems.first() { (finding::show(cx, first)) }
+                    @else { (all_clear(&summary, &readiness)) }
                 }
-                @for further in advice.iter().skip(1) {
-                    details class={ "notice " (further.severity.class()) } id=(encode(&further.title)) {
-                        summary { "Also: " (badge(further.severity.class(), &further.title)) }
-                        (further.show())
-                    }
-                }
-                @for (subject, reason) in &situation.missing {
-                    p.notice.warning { "This page cannot show " (subject) ": " (reason) }
+                (further_findings(cx, &summary))
+                @for Note { subject, text } in overview::unanswered(&report) {
+                    p.notice.warning { "This page cannot show " (subject) ": " (text) }
                 }
             }
-            (traffic_map::draw(&situation))
+            (traffic_map::draw(&report, &summary))
         }
-        (services(cx, &situation.report))
-        (error_rates::show(cx, &situation.errors, SERVICES_SHOWN))
-        (timeline::view::recent(cx, &situation.timeline))
-        (readiness::section(cx, &reports))
-        (datacenters::sections(cx, &situation))
+        (services(cx, &report))
+        (error_rates::show(cx, &report.errors, ROWS_SHOWN))
+        (incidents)
+        (readiness::section(cx, &readiness))
+        (datacenters::sections(cx, &report))
     };
-    Ok(Page::new(Section::Federation, title, content))
+    Ok(Page::new(Section::Federation, summary.headline, content))
+}
+
+fn class(state: State) -> &'static str {
+    if state == State::Unknown { "warning" } else { state.as_str() }
+}
+
+/// A critical finding is never folded.
+fn further_findings(cx: &Context<'_>, summary: &Summary) -> Markup {
+    html! {
+        @for further in summary.problems.iter().skip(1) {
+            @let class = class(further.state);
+            details class={ "notice " (class) } id=(encode(&further.title)) open[further.state == State::Critical] {
+                summary { "Also: " (badge(class, &further.title)) }
+                (finding::show(cx, further))
+            }
+        }
+    }
 }
 
 fn hidden_services(cx: &Context<'_>) -> Markup {
@@ -73,24 +88,33 @@ fn hidden_services(cx: &Context<'_>) -> Markup {
     }
 }
 
-fn all_clear(cx: &Context<'_>, situation: &Situation<'_>, reports: &readiness::Reports) -> Markup {
-    let facts = overview::all_clear(Medium::Page(cx), situation, reports);
+fn all_clear(summary: &Summary, readiness: &readiness::Reports) -> Markup {
+    let next = overview::next_failure(readiness.as_deref().map_err(|error| &*error.text));
     html! {
-        dl.facts { @for (subject, text) in facts { div { dt { (subject) } dd { (text) } } } }
+        dl.facts {
+            @for Note { subject, text } in &summary.facts { div { dt { (subject) } dd { (text) } } }
+            @if let Some(Note { subject, text }) = next {
+                div { dt { (subject) } dd { b { (text) } " " a href="#readiness" { "See the reasons" } "." } }
+            }
+        }
     }
 }
 
-/// Lists the services whose lookups fail, leave their datacenter, or have a blocked path.
-fn services(cx: &Context<'_>, report: &FailoverReport) -> Markup {
-    let notable = failover::notable(report);
+/// Lists the lookups of real callers that fail, leave their datacenter, or have a blocked path; the worst first.
+fn services(cx: &Context<'_>, report: &StatusReport) -> Markup {
+    let mut notable = Vec::from_iter(report.lookups.iter().filter(|lookup| {
+        let caller = &lookup.caller;
+        (lookup.asked && caller.outcome.is_notable()) || !caller.answers.failed_paths.is_empty()
+    }));
+    notable.sort_by_key(|it| {
+        (it.caller.outcome != LookupOutcome::Nowhere, failover::is_as_configured(&it.caller))
+    });
     html! {
         @if !notable.is_empty() {
             section aria-labelledby="services" {
                 h2 #services { "Services to watch" }
-                (failover::table(cx, notable.iter().take(SERVICES_SHOWN), false))
-                @if notable.len() > SERVICES_SHOWN {
-                    p { a href=(cx.page("what-if")) { "All " (notable.len()) " services" } }
-                }
+                (failover::current_table(cx, &notable[..notable.len().min(ROWS_SHOWN)]))
+                @if notable.len() > ROWS_SHOWN { p { a href=(cx.page("what-if")) { "All services" } } }
             }
         }
     }
@@ -101,10 +125,10 @@ async fn without_servers(cx: &Context<'_>, error: &PageError) -> Page {
     let dc = &cx.config.dc;
     let members: Vec<Member> = cx.api.poll(Url::new("/v1/agent/members")).await.unwrap_or_default();
     let servers: Vec<&Member> = members.iter().filter(|it| it.is_server()).collect();
-    let advice = overview::no_status(dc.as_str(), error);
+    let summary = Summary::without_report(dc.as_str(), error.failure(), &error.text);
     let content = html! {
-        h1.state.lost { (advice.title) }
-        section.notice.problem { (advice.show()) }
+        h1.state.lost { (summary.headline) }
+        section.notice.problem { @for problem in &summary.problems { (finding::show(cx, problem)) } }
         @if !servers.is_empty() {
             h2 { "Servers, as this agent sees them" }
             (table(servers, &[
@@ -114,7 +138,7 @@ async fn without_servers(cx: &Context<'_>, error: &PageError) -> Page {
             ]))
         }
     };
-    Page::new(Section::Federation, advice.title, content)
+    Page::new(Section::Federation, summary.headline, content)
 }
 
 fn gossip_status(status: Option<MemberStatus>) -> Markup {

@@ -10,11 +10,8 @@
 //! API permits, and work without JavaScript. A small script ([`assets`]) replaces the content when it
 //! changes ([`live`]). Forms send changes, which are accepted only from pages of the same origin
 //! ([`request`]).
-//!
-//! [`summary`] has the first screen of the start page as plain text, for `causeway status`.
 
 mod access;
-mod advice;
 mod api;
 mod assets;
 mod datacenters;
@@ -22,6 +19,7 @@ mod document;
 mod error_rates;
 mod failover;
 mod federation;
+mod finding;
 mod forms;
 mod health;
 mod instance;
@@ -42,14 +40,10 @@ mod services;
 mod sessions;
 mod share_plot;
 mod sign_in;
-mod situation;
-mod status;
-pub mod summary;
 mod text_direction;
 mod timeline;
 mod traffic_map;
 mod what_if;
-mod wording;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 

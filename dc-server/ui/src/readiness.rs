@@ -2,8 +2,9 @@
 
 use answers::{
     readiness::{Finding, Readiness, ReadinessReport},
-    status::{FederationStatus, Health},
+    status::FederationStatus,
 };
+use findings::overview::{has_readiness, retain_present};
 use maud::{Markup, html};
 
 use crate::{
@@ -11,22 +12,21 @@ use crate::{
     document::{Context, problem},
     health::badge,
     links::Url,
-    wording::{name_or_count, sentence},
 };
+
+/// Findings for each datacenter. The worst come first.
+const FINDINGS_MAX: usize = 50;
 
 /// The reports of the datacenters that are neither lost nor have left.
 pub(crate) type Reports = Result<Vec<ReadinessReport>, PageError>;
 
-/// Returns no reports without a leader, because the request would wait for one.
 pub(crate) async fn read(api: &Api, status: &FederationStatus) -> Reports {
-    if status.datacenters.len() < 2 || !status.has_local_leader() {
+    if !has_readiness(status) {
         return Ok(Vec::new());
     }
-
-    let mut all: Vec<ReadinessReport> = api.get(Url::new("/v1/federation/readiness")).await?;
-    all.retain(|dc| {
-        !matches!(status.health(dc.datacenter.as_str()).known(), Some(Health::Lost | Health::Left))
-    });
+    let url = Url::new("/v1/federation/readiness").with("findings", &FINDINGS_MAX.to_string());
+    let mut all = api.get(url).await?;
+    retain_present(status, &mut all);
     Ok(all)
 }
 
@@ -42,26 +42,6 @@ pub(crate) fn section(cx: &Context<'_>, reports: &Reports) -> Markup {
                 Err(error) => (problem(cx, error)),
             }
         }
-    }
-}
-
-/// Says in a sentence which losses the federation is not ready for; `None` if it is ready for all.
-pub(crate) fn warning(reports: &Reports) -> Option<String> {
-    let reports = match reports {
-        Ok(reports) => reports,
-        Err(error) => return Some(sentence(&format!("the readiness is unknown: {}", error.text))),
-    };
-
-    let worst = reports.iter().map(|dc| dc.ready).min()?;
-    let affected = Vec::from_iter(reports.iter().filter(|dc| dc.ready == worst));
-    let listed = name_or_count(affected.iter().map(|dc| dc.datacenter.as_str()), "datacenter");
-    let names = if affected.len() > 1 { format!("any one of {listed}") } else { listed };
-    match worst {
-        Readiness::No => Some(format!("The federation is not ready to lose {names}.")),
-        Readiness::Unknown => {
-            Some(format!("It is unknown whether the federation is ready to lose {names}."))
-        }
-        Readiness::Yes => None,
     }
 }
 
@@ -87,6 +67,9 @@ fn show(cx: &Context<'_>, dc: &ReadinessReport) -> Markup {
             summary { "Loss of " @if dc.stretched { "a site of " } (dc.datacenter) ": " (answer) }
             @for (finding, times) in findings {
                 p { b { (finding.subject) } " " (finding.text) @if times > 1 { " (" (times) " such findings)" } }
+            }
+            @if dc.findings.get(FINDINGS_MAX - 1).is_some_and(|last| last.answer == dc.ready) {
+                p.note { "There may be more: see " code { "causeway federation ready -format=json " (dc.datacenter) } "." }
             }
             p { a href=(cx.page("what-if").with("lose", dc.datacenter.as_str())) { "Where lookups would go without " (dc.datacenter) } }
         }

@@ -128,7 +128,7 @@ async fn show(cx: &Context<'_>, segments: &[&str]) -> Result<Outcome, PageError>
             }
             page => page?,
         },
-        ["timeline"] => timeline::view::page(cx).await?,
+        ["timeline"] => timeline::page(cx).await?,
         ["what-if"] => what_if::page(cx).await?,
         ["drills"] => return reports::page(cx).await,
         ["sign-in"] => sign_in::page(cx).await,

@@ -6,14 +6,10 @@
 use std::collections::BTreeSet;
 
 use answers::forecast::{FailoverReport, Reason, ShareChange, ShareHistory, TargetShare};
+use findings::wording::{count, format_clock};
 use maud::{Markup, html};
 
-use crate::{
-    document::{Context, table},
-    failover::{self, Lookups},
-    timeline::format_clock,
-    wording::count,
-};
+use crate::document::{Context, table};
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -39,9 +35,8 @@ struct Plot<'a> {
 pub(crate) fn section(cx: &Context<'_>, dc: &str, name: &str, report: &FailoverReport) -> Markup {
     let wanted = cx.request.query.get("minutes").parse().ok();
     let minutes = wanted.filter(|minutes| PERIODS.contains(minutes)).unwrap_or(PERIODS[0]);
-    let all =
-        Vec::from_iter(failover::lookups(report).filter(|it| it.caller.answers.lookup.is_empty()));
-    let changes = all.iter().flat_map(|it| &it.caller.answers.history).flat_map(|it| &it.changes);
+    let all = Vec::from_iter(report.services.iter().flat_map(|service| &service.callers));
+    let changes = all.iter().flat_map(|it| &it.answers.history).flat_map(|it| &it.changes);
     let targets: BTreeSet<String> =
         changes.flat_map(|it| &it.shares).map(|it| label(it, name)).collect();
     let url =
@@ -57,7 +52,7 @@ pub(crate) fn section(cx: &Context<'_>, dc: &str, name: &str, report: &FailoverR
                         a href=(url(period)) data-in-place aria-current=[(period == minutes).then_some("true")] { (period) " minutes" }
                     }
                 }
-                @for Lookups { caller, .. } in &all {
+                @for caller in &all {
                     @let has_moves = caller.answers.history.as_ref().is_some_and(|it| it.changes.len() > 1);
                     details.record id={ "shares-" (caller.datacenter) } open[has_moves || caller.datacenter.as_str() == dc] {
                         summary { "Callers in " b { (caller.datacenter) } }

@@ -47,6 +47,24 @@ impl FakeApi {
         self
     }
 
+    /// Puts the report for the start page together from the other answers. Callers have asked for every lookup.
+    fn report(&self) -> Value {
+        let answer = |path: &str| self.answers.get(&format!("/v1/federation/{path}")).cloned();
+        let forecast = answer("failover").unwrap_or_default();
+        let lookups = forecast["Services"].as_array().into_iter().flatten().map(|service| {
+            let mut lookup = service["Callers"][0].clone();
+            lookup["Service"] = service["Service"].clone();
+            lookup["Asked"] = true.into();
+            lookup
+        });
+        let servers = answer("timeline").and_then(|timeline| timeline.get("Servers").cloned());
+        json!({
+            "Status": answer("status"), "Filtered": self.is_filtered, "Lookups": Value::from_iter(lookups),
+            "Drains": answer("drain"), "Errors": answer("failover/errors").unwrap_or(json!({})),
+            "Servers": servers.unwrap_or(json!([])), "Unreachable": forecast.get("Unknown").unwrap_or(&json!([])),
+        })
+    }
+
     fn handle(&self) -> ApiHandle {
         ApiHandle::new(Router::new().fallback(answer).with_state(self.clone()), None)
     }
@@ -81,6 +99,9 @@ async fn answer(
     }
     if api.unreachable.is_some_and(|dc| uri.to_string().contains(&format!("dc={dc}"))) {
         return (StatusCode::INTERNAL_SERVER_ERROR, answered, "No path to datacenter".to_owned());
+    }
+    if uri.path() == "/v1/federation/report" && api.answers.contains_key("/v1/federation/status") {
+        return (StatusCode::OK, answered, api.report().to_string());
     }
     match api.answers.get(uri.path()) {
         Some(found) => (StatusCode::OK, answered, found.to_string()),
@@ -138,7 +159,6 @@ fn hostile_api() -> FakeApi {
             "Name": MARKUP, "Datacenter": "dc1", "Kind": MARKUP, "Tags": [MARKUP], "InstanceCount": 1,
             "InstancesWarning": 0, "InstancesCritical": 1 }]))
         .with("/v1/health/service/web", json!([{ "Node": node, "Service": service, "Checks": [check] }]))
-        .with("/v1/health/service/consul", json!([]))
         .with("/v1/config/service-resolver/web", json!({ "Name": MARKUP }))
         .with("/v1/catalog/nodes", json!([node]))
         .with("/v1/health/state/critical", json!([check]))

@@ -1,83 +1,114 @@
-//! What `/v1/federation/timeline` says: the events of all servers, and which servers cannot store data.
+//! Shows incidents: all of them on the page "Timeline", and the latest on the start page.
 
 mod incidents;
-pub(crate) mod view;
 
-use answers::{
-    status::{FederationStatus, Health},
-    timeline::{Timeline, TimelineEvent},
-};
-use time::{OffsetDateTime, format_description::BorrowedFormatItem, macros::format_description};
+use answers::timeline::{Timeline, TimelineEvent};
+use findings::wording::{count, enumerate, format_clock, format_time, name_or_count};
+use maud::{Markup, html};
 
+use self::incidents::{Incident, group};
 use crate::{
-    api::{Api, PageError},
+    api::PageError,
+    document::{Context, Page, Section, problem},
+    health::badge,
     links::Url,
+    pager::{Pager, matches, search},
 };
 
-const DAY: &[BorrowedFormatItem<'_>] = format_description!("[year]-[month]-[day]");
-const TIME: &[BorrowedFormatItem<'_>] = format_description!("[hour]:[minute]:[second]");
+/// Incidents on the start page.
+const RECENT_SHOWN: usize = 3;
 
-/// A server that runs, but takes no part in Raft.
-pub(crate) struct RaftFailure<'a> {
-    pub(crate) server: &'a str,
-    pub(crate) error: &'a str,
-    pub(crate) is_disk_full: bool,
-}
+/// The events of each server in which the start page looks for incidents.
+const RECENT_EVENTS: &str = "128";
 
-pub(crate) async fn read(api: &Api) -> Result<Timeline, PageError> {
-    api.get(Url::new("/v1/federation/timeline")).await
-}
+/// The latest steps of each incident on the start page. The page "Timeline" has all.
+const RECENT_STEPS_SHOWN: usize = 20;
 
-/// Returns when the server that reported the status last changed the health of a datacenter.
-pub(crate) fn last_change_ms(
-    timeline: &Timeline,
-    by: &FederationStatus,
-    about: &str,
-) -> Option<u64> {
-    let source = (&*by.datacenter, &*by.server);
-    let is_change = |event: &&TimelineEvent| {
-        event.kind == "verdict" && event.source() == source && event.about == about
+pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {
+    let timeline = cx.api.get::<Timeline>(Url::new("/v1/federation/timeline")).await?;
+    let wanted = cx.request.query.get("q");
+    let mut incidents = group(&timeline.events);
+    incidents.retain(|incident| {
+        matches(&incident.title(), wanted)
+            || incident.events.iter().any(|it| matches(&it.text, wanted))
+    });
+    let pager = Pager::new(&cx.request.query, incidents.len());
+    let content = html! {
+        h1 { "Timeline" }
+        (search("Datacenter, server or service", wanted, &html! {}))
+        @if incidents.is_empty() { p { "No events found." } }
+        @for incident in pager.visible(&incidents) { (show(incident, usize::MAX)) }
+        (pager.links(&cx.page("timeline").with_some("q", wanted)))
+        p.note { "Times are in UTC. Servers keep their latest events in memory, and lose them when they restart." }
+        (silent_servers(&timeline))
     };
-    Some(timeline.events.iter().rfind(is_change)?.time_ms)
+    Ok(Page::new(Section::Timeline, "Timeline", content))
 }
 
-/// Returns the first verdict "lost" since any server last saw the datacenter come back.
-pub(crate) fn loss_start_ms(timeline: &Timeline, dc: &str) -> Option<u64> {
-    let mut start_ms = None;
-    for event in timeline.events.iter().filter(|event| event.about == dc) {
-        let Some((before, after)) = event.states() else { continue };
-        match (Health::from_name(before), Health::from_name(after)) {
-            (_, Some(Health::Lost)) => start_ms = start_ms.or(Some(event.time_ms)),
-            (Some(Health::Lost), _) | (_, Some(Health::Healthy)) => start_ms = None,
-            _ => {}
+pub(crate) async fn recent(cx: &Context<'_>) -> Markup {
+    let url = Url::new("/v1/federation/timeline").with("latest", RECENT_EVENTS);
+    let timeline: Timeline = match cx.api.poll(url).await {
+        Ok(timeline) => timeline,
+        Err(error) => return problem(cx, &error),
+    };
+    let mut incidents = group(&timeline.events);
+    incidents.retain(|incident| !incident.is_routine());
+    incidents.sort_by_key(|incident| !incident.is_ongoing());
+    html! {
+        section aria-labelledby="timeline" {
+            h2 #timeline { "Latest incidents" }
+            @if incidents.is_empty() {
+                p.note { "No failure of a datacenter, failover or drain is known here. A service that fails without a failover policy does not appear in this list." }
+            }
+            @for incident in incidents.iter().take(RECENT_SHOWN) { (show(incident, RECENT_STEPS_SHOWN)) }
+            p { a href=(cx.page("timeline")) { "Complete timeline" } }
+            (silent_servers(&timeline))
         }
     }
-    start_ms
 }
 
-impl<'a> RaftFailure<'a> {
-    /// Returns the failures in a datacenter. Servers only report the text of the operating system's error, so this
-    /// is the one place that interprets it.
-    pub(crate) fn all_in(timeline: &'a Timeline, dc: &'a str) -> impl Iterator<Item = Self> {
-        let servers = timeline.servers.iter().filter(move |source| source.datacenter == dc);
-        servers.filter_map(|source| {
-            let error = source.raft_failure.as_ref()?;
-            Some(Self { server: &source.server, error, is_disk_full: source.disk_full })
-        })
+fn silent_servers(timeline: &Timeline) -> Markup {
+    let silent =
+        timeline.unreachable.iter().map(|it| it.server.as_deref().unwrap_or(&it.datacenter));
+    let silent: Vec<&str> = silent.collect();
+    html! {
+        @if !silent.is_empty() { p.note { "Events are missing from " (enumerate(&silent)) ", which did not respond." } }
     }
 }
 
-/// Formats the time of day of a Unix time, in UTC.
-pub(crate) fn format_clock(millis: u64) -> String {
-    format(millis, TIME)
+fn show(incident: &Incident<'_>, steps_max: usize) -> Markup {
+    let first = incident.first();
+    let steps = incident.steps();
+    let omitted = steps.len().saturating_sub(steps_max);
+    html! {
+        details.record.incident id={ (first.about) "-" (first.kind) "-" (first.time_ms) } {
+            summary {
+                span.at { (format_time(incident.start_ms())) } " " (incident.title()) " "
+                @if incident.is_ongoing() { (badge("critical", "not recovered")) }
+                @if let Some(end) = incident.recovered_ms() { (badge("passing", &format!("healthy again at {}", format_clock(end)))) }
+                " " span.note { "(" (count(steps.len(), "event")) ")" }
+            }
+            @if omitted > 0 { p.note { "The complete timeline has " (count(omitted, "earlier event")) "." } }
+            ol.events { @for reports in &steps[omitted..] { (step(reports)) } }
+        }
+    }
 }
 
-/// Formats a Unix time in UTC.
-pub(crate) fn format_time(millis: u64) -> String {
-    format!("{} {}", format(millis, DAY), format(millis, TIME))
-}
-
-fn format(millis: u64, format: &[BorrowedFormatItem<'_>]) -> String {
-    let at = OffsetDateTime::from_unix_timestamp_nanos(i128::from(millis) * 1_000_000).ok();
-    at.and_then(|at| at.format(format).ok()).unwrap_or_default()
+fn step(reports: &[&TimelineEvent]) -> Markup {
+    let first = reports[0];
+    let what = first.title();
+    let why = first.text.trim_start_matches(what).trim_start_matches([':', ';', ' ']);
+    let servers =
+        if reports.len() == 1 { first.server.clone() } else { count(reports.len(), "server") };
+    let datacenters = name_or_count(reports.iter().map(|it| &*it.datacenter), "datacenter");
+    html! {
+        li.verdict[first.alarm().is_some()].recovery[first.kind == "recovery"] {
+            span.at title=(format_time(first.time_ms)) { (format_clock(first.time_ms)) }
+            span {
+                b { (first.about) } " " (what.replace("->", "→"))
+                span.note { " – " (servers) " in " (datacenters) }
+                @if !why.is_empty() { span.reason { (why) } }
+            }
+        }
+    }
 }

@@ -8,18 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use answers::{
     forecast::LookupOutcome,
+    report::{LookupReport, StatusReport},
     status::{DatacenterStatus, FederationStatus, Health},
+};
+use findings::{
+    Finding, Summary,
+    facts::{Facts, is_reachable},
+    wording::{count, name_or_count},
 };
 use maud::{Markup, html};
 
-use crate::{
-    error_rates::is_high,
-    failover::Lookups,
-    map::{self, Card, Line},
-    situation::Situation,
-    status::is_reachable,
-    wording::{count, name_or_count},
-};
+use crate::map::{self, Card, Line};
 
 /// Lines of text in a card. More would leave no room for the arrows.
 const CARD_LINES_MAX: usize = 4;
@@ -37,10 +36,11 @@ struct Flow<'a> {
 
 type Flows<'a> = BTreeMap<(&'a str, &'a str), Flow<'a>>;
 
-pub(crate) fn draw(situation: &Situation<'_>) -> Markup {
-    let status = situation.status;
-    let flows = flows(situation);
-    let cards = Vec::from_iter(status.datacenters.iter().map(|dc| card(situation, dc, &flows)));
+pub(crate) fn draw(report: &StatusReport, summary: &Summary) -> Markup {
+    let status = &report.status;
+    let flows = flows(report);
+    let cards =
+        Vec::from_iter(status.datacenters.iter().map(|dc| card(report, summary, dc, &flows)));
     let arrows =
         flows.iter().filter(|((from, to), _)| from != to).filter_map(|((from, to), flow)| {
             Some(flow.arrow(status.position(from)?, status.position(to)?))
@@ -66,22 +66,22 @@ pub(crate) fn draw(situation: &Situation<'_>) -> Markup {
     }
 }
 
-fn flows<'a>(situation: &'a Situation<'_>) -> Flows<'a> {
+fn flows<'a>(report: &'a StatusReport) -> Flows<'a> {
     let mut flows = Flows::new();
-    for Lookups { service, caller } in situation.lookups() {
-        for target in
-            caller.answers.now.iter().filter(|_| caller.outcome == LookupOutcome::Elsewhere)
+    for LookupReport { service, asked, caller, .. } in &report.lookups {
+        for target in caller
+            .answers
+            .now
+            .iter()
+            .filter(|_| *asked && caller.outcome == LookupOutcome::Elsewhere)
         {
             let flow =
                 flows.entry((caller.datacenter.as_str(), target.datacenter.as_str())).or_default();
             flow.services.insert(service);
             flow.shares.insert(target.share);
         }
-        for path in caller
-            .answers
-            .failed_paths
-            .iter()
-            .filter(|it| *situation.status.health(it.datacenter.as_str()) != Health::Lost)
+        for path in
+            caller.answers.failed_paths.iter().filter(|it| !report.is_lost(it.datacenter.as_str()))
         {
             flows
                 .entry((caller.datacenter.as_str(), path.datacenter.as_str()))
@@ -123,11 +123,16 @@ fn subject(services: &BTreeSet<&str>) -> String {
     }
 }
 
-fn card<'a>(situation: &Situation<'_>, dc: &'a DatacenterStatus, flows: &Flows<'_>) -> Card<'a> {
+fn card<'a>(
+    report: &StatusReport,
+    summary: &Summary,
+    dc: &'a DatacenterStatus,
+    flows: &Flows<'_>,
+) -> Card<'a> {
     let name = dc.name.as_str();
     let (up, all) = dc.servers_up();
-    let mut lines = failures(situation, name);
-    let mut ceilings = situation.lookups().flat_map(|it| &it.caller.answers.ceilings);
+    let mut lines = failures(report, name);
+    let mut ceilings = report.lookups.iter().flat_map(|it| &it.caller.answers.ceilings);
     let health = dc.effective_health();
     let class = match health.known() {
         _ if is_reachable(health) && !lines.is_empty() => "critical",
@@ -139,14 +144,15 @@ fn card<'a>(situation: &Situation<'_>, dc: &'a DatacenterStatus, flows: &Flows<'
     if *health != Health::Healthy {
         lines.insert(0, health.to_string());
     }
-    let drain = situation.drain(name);
+    lines.extend(missed_services(summary, name));
+    let drain = report.drain(name);
     lines.extend(drain.map(|drain| {
         format!("drain {} {} %", if drain.is_paused() { "paused," } else { "at" }, drain.share)
     }));
     if let Some(kept) = flows.get(&(name, name)).filter(|it| !it.share_range().is_empty()) {
         lines.push(format!("{} {} here", subject(&kept.services), kept.share_range()));
     }
-    if !map::has_lines(situation.status.datacenters.len()) {
+    if !map::has_lines(report.status.datacenters.len()) {
         let outgoing = || flows.iter().filter(|((from, to), _)| *from == name && *to != name);
         let blocked = outgoing().filter(|(_, flow)| !flow.blocked.is_empty());
         lines.extend(blocked.map(|((_, to), _)| format!("blocked to {to}")));
@@ -159,21 +165,30 @@ fn card<'a>(situation: &Situation<'_>, dc: &'a DatacenterStatus, flows: &Flows<'
     Card { name, class, lines, progress: drain.map(|drain| drain.share) }
 }
 
+/// Says that the callers in a datacenter lack a service. That is no fault of their datacenter.
+fn missed_services(summary: &Summary, dc: &str) -> Option<String> {
+    let mut down = summary.problems.iter().filter(|finding| finding.code == Finding::SERVICE_DOWN);
+    let has_callers = down.any(|finding| finding.callers.iter().any(|name| name == dc));
+    has_callers.then(|| "callers affected".to_owned())
+}
+
 /// Describes what fails inside a datacenter, in a few words each.
-fn failures(situation: &Situation<'_>, dc: &str) -> Vec<String> {
+fn failures(report: &StatusReport, dc: &str) -> Vec<String> {
     let mut lines = Vec::new();
-    match situation.raft_failures(dc).filter(|it| it.is_disk_full).count() {
-        0 => lines.extend(situation.raft_failures(dc).next().map(|_| "storage fails".to_owned())),
+    let raft_failures = report.raft_failures(dc);
+    match raft_failures.iter().filter(|server| server.disk_full).count() {
+        0 => lines.extend(raft_failures.first().map(|_| "storage fails".to_owned())),
         full => lines.push(count(full, "full disk")),
     }
-    let local = situation.lookups().filter(|it| it.caller.datacenter.as_str() == dc);
-    let unavailable = local.filter(|it| it.caller.outcome == LookupOutcome::Nowhere);
-    let unavailable: BTreeSet<&str> = unavailable.map(|it| it.service).collect();
+    let unavailable = report.lookups.iter().filter(|lookup| {
+        lookup.places.iter().any(|place| place.datacenter == dc && place.usable == 0)
+    });
+    let unavailable: BTreeSet<&str> = unavailable.map(|lookup| &*lookup.service).collect();
     if !unavailable.is_empty() {
         lines.push(format!("{} down", subject(&unavailable)));
     }
     if let Some(rate) =
-        situation.errors.rates.iter().find(|it| it.datacenter.as_str() == dc && is_high(it))
+        report.errors.rates.iter().find(|it| it.datacenter.as_str() == dc && it.is_high())
     {
         lines.push(format!("{:.0} % errors: {}", rate.percent(), rate.service));
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use answers::forecast::{FailoverReport, LookupOutcome};
+use findings::wording::{count, enumerate};
 use maud::{Markup, html};
 
 use crate::{
@@ -11,7 +12,6 @@ use crate::{
     failover,
     map::{self, Card, Line},
     pager::Pager,
-    wording::{count, enumerate},
 };
 
 pub(crate) async fn page(cx: &Context<'_>) -> Result<Page, PageError> {

@@ -49,6 +49,16 @@ pub struct ErrorRate {
 }
 
 impl ErrorRate {
+    /// The percentage from which a rate is high.
+    pub const HIGH_PERCENT: f64 = 5.0;
+
+    /// Fewer errors are not an incident, however few requests a service has.
+    const HIGH_ERRORS: u64 = 5;
+
+    pub fn is_high(&self) -> bool {
+        self.percent() >= Self::HIGH_PERCENT && self.errors >= Self::HIGH_ERRORS
+    }
+
     /// Returns the percentage of the requests that have failed; 0 without requests.
     pub fn percent(&self) -> f64 {
         100.0 * self.errors as f64 / self.requests.max(1) as f64

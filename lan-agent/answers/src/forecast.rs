@@ -334,6 +334,9 @@ pub struct FailingCheck {
     pub node: Text,
     /// The ID of the check.
     pub check: Text,
+    /// The reason that an operator has given, if the check stands for maintenance mode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<Text>,
 }
 
 /// Instances that get more than twice their normal load, and more than any instance would if all callers used their

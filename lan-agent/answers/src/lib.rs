@@ -4,6 +4,7 @@
 //! ```text
 //! status  timeline  diagnosis  promotion     the datacenters, and the paths between them
 //! forecast  error_rates  readiness  drain    where lookups go, and whether a datacenter can be lost
+//! report                                     the facts for `causeway status`
 //! callers                                    who still connects to a drained datacenter
 //! mesh                                       the certificate authority, and the traffic of proxies
 //! operator                                   Raft, autopilot and usage, in Consul's format
@@ -39,6 +40,7 @@ mod openapi;
 pub mod operator;
 pub mod promotion;
 pub mod readiness;
+pub mod report;
 pub mod status;
 pub mod timeline;
 

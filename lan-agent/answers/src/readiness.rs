@@ -48,6 +48,20 @@ pub struct ReadinessReport<Rule = String> {
     pub data_age_ms: u64,
 }
 
+impl<Rule: Clone> ReadinessReport<Rule> {
+    /// Returns a copy with at most this many findings, or with all.
+    pub fn with_first_findings(&self, count: Option<usize>) -> Self {
+        Self {
+            datacenter: self.datacenter.clone(),
+            findings: self.findings.iter().take(count.unwrap_or(usize::MAX)).cloned().collect(),
+            state: self.state.clone(),
+            practised: self.practised.clone(),
+            not_checked: self.not_checked.clone(),
+            ..*self
+        }
+    }
+}
+
 primitives::named_enum! {
     /// Whether a datacenter can be lost, from worst to best.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

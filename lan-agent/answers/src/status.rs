@@ -6,11 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::OpenEnum;
 
-/// Parts of the messages of the transport's `ConnectError::PeerRejected` and `ConnectError::RejectedByPeer`. A test of the
-/// server (`federation/status/tests.rs`) compares them with these errors.
-const CERTIFICATE_ERRORS: [&str; 2] =
-    ["rejected the certificate", "rejected this node's certificate"];
-
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Status"))]
 #[serde(default, rename_all = "PascalCase")]
@@ -19,7 +14,6 @@ pub struct FederationStatus {
     pub datacenter: String,
     /// The server that answered.
     pub server: String,
-    // Servers of early versions do not send it.
     #[cfg_attr(test, schemars(with = "PrimaryDatacenter"))]
     pub primary: Option<PrimaryDatacenter>,
     /// The local datacenter first, the others by name.
@@ -294,35 +288,6 @@ impl FederationStatus {
         (*self.health(primary) == Health::Left).then_some(primary)
     }
 
-    /// Returns a warning against a promotion if the server knows nothing about the primary datacenter, which may
-    /// therefore still run.
-    pub fn promotion_warning(&self) -> Option<String> {
-        let primary = self.unknown_primary()?;
-        Some(format!(
-            "If {primary} still runs, repair the WAN join: a promotion would create a second primary."
-        ))
-    }
-
-    /// Returns a sentence for each failed join if the server has not found the primary datacenter, or any remote one.
-    /// Otherwise the addresses are outdated, or belong to failed servers, which the health of their datacenter covers.
-    pub fn describe_failed_joins(&self) -> Vec<String> {
-        let is_alone = self.datacenters.iter().all(|dc| dc.own) && self.removed.is_empty();
-        if !is_alone && self.unknown_primary().is_none() {
-            return Vec::new();
-        }
-        let describe = |FailedJoin { address, reason }: &FailedJoin| {
-            format!("{} cannot join the WAN pool through {address}: {reason}", self.server)
-        };
-        self.failed_joins.iter().map(describe).collect()
-    }
-
-    /// Returns the missing primary datacenter, unless the server knows that it has left or was removed.
-    fn unknown_primary(&self) -> Option<&str> {
-        let primary = self.missing_primary()?;
-        let is_removed = self.removed.iter().any(|dc| dc.name == primary);
-        (!is_removed && self.position(primary).is_none()).then_some(primary)
-    }
-
     pub fn has_local_leader(&self) -> bool {
         *self.health(&self.datacenter) != Health::Leaderless
     }
@@ -337,11 +302,6 @@ impl FederationStatus {
     }
 }
 
-/// Tells whether the error message of a connection says that one side rejects the certificate of the other.
-pub fn is_certificate_error(text: &str) -> bool {
-    CERTIFICATE_ERRORS.into_iter().any(|error| text.contains(error))
-}
-
 impl DatacenterStatus {
     /// Returns the health, but `partial` for a local datacenter with failed servers: servers only report that
     /// state for remote datacenters.
@@ -353,12 +313,6 @@ impl DatacenterStatus {
             }
             _ => &self.health,
         }
-    }
-
-    /// Returns whether a server is unreachable because one side rejects the certificate of the other. This has to search
-    /// the evidence, because the servers that monitor a datacenter only send each other the text of their errors.
-    pub fn has_certificate_error(&self) -> bool {
-        is_certificate_error(&self.evidence)
     }
 
     pub fn failed_servers(&self) -> impl Iterator<Item = &ServerStatus> {

@@ -36,6 +36,15 @@ pub struct TimelineEvent {
     /// See federation.md#timeline.
     pub kind: String,
     pub text: String,
+    /// What happened, without reasons and measurements. Absent if the text has nothing else.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub title: Option<String>,
+    /// The new health, in a verdict or a recovery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<OpenEnum<Health>>,
+    /// Only in an effect on the lookups of services: the datacenters that have lost lookups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moved_from: Option<Vec<String>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,31 +71,36 @@ pub struct TimelineSource {
 #[serde(default, rename_all = "PascalCase")]
 pub struct ServerWarning {
     /// certificate-expires, certificate-rejected, disk-low, stalled-server, replication-fails, no-mirrors, rebuilt,
-    /// agents-from-other-cluster or tokens-merged.
+    /// agents-from-other-cluster, tokens-merged, frequent-elections or table-full.
     pub kind: OpenEnum<WarningKind>,
     pub text: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum WarningKind {
-    /// The certificate of the server, or a CA of its chain.
-    CertificateExpires,
-    /// The server has lately rejected the certificate of a node in its datacenter.
-    CertificateRejected,
-    DiskLow,
-    /// Another server is alive, but makes no progress in Raft.
-    StalledServer,
-    /// Records of the primary datacenter do not arrive.
-    ReplicationFails,
-    /// `federation.mirrors` is false, so the server cannot fail over.
-    NoMirrors,
-    /// The datacenter was rebuilt, and has been neither restored nor accepted as empty.
-    Rebuilt,
-    /// Client agents have known another cluster with the name of the datacenter, but they are too few to prove a rebuild.
-    AgentsFromOtherCluster,
-    /// Tokens from another cluster have become valid in the federation.
-    TokensMerged,
+primitives::named_enum! {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    #[serde(rename_all = "kebab-case")]
+    pub enum WarningKind {
+        /// The certificate of the server, or a CA of its chain.
+        CertificateExpires = "certificate-expires",
+        /// The server has lately rejected the certificate of a node in its datacenter.
+        CertificateRejected = "certificate-rejected",
+        DiskLow = "disk-low",
+        /// Another server is alive, but makes no progress in Raft.
+        StalledServer = "stalled-server",
+        /// Records of the primary datacenter do not arrive.
+        ReplicationFails = "replication-fails",
+        /// `federation.mirrors` is false, so the server cannot follow the failover policies.
+        NoMirrors = "no-mirrors",
+        /// The datacenter was rebuilt, and has been neither restored nor accepted as empty.
+        Rebuilt = "rebuilt",
+        /// Client agents have known another cluster with the name of the datacenter, but they are too few to prove a rebuild.
+        AgentsFromOtherCluster = "agents-from-other-cluster",
+        /// Tokens from another cluster have become valid in the federation.
+        TokensMerged = "tokens-merged",
+        FrequentElections = "frequent-elections",
+        /// A table with a limit on its size is almost full, or has dropped entries.
+        TableFull = "table-full",
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,9 +114,9 @@ pub struct MissingSource {
 }
 
 impl TimelineEvent {
-    /// Splits the text into what happened and why.
-    pub fn parts(&self) -> (&str, &str) {
-        self.text.split_once(": ").unwrap_or((&self.text, ""))
+    /// Returns what happened, without reasons and measurements.
+    pub fn title(&self) -> &str {
+        self.title.as_ref().unwrap_or(&self.text)
     }
 
     /// Returns the datacenter and the name of the server that recorded the event.
@@ -110,29 +124,14 @@ impl TimelineEvent {
         (&self.datacenter, &self.server)
     }
 
-    /// Returns the health before and after a verdict or a recovery. Only the text has these states.
-    pub fn states(&self) -> Option<(&str, &str)> {
-        self.change().split_once(" -> ").filter(|_| matches!(&*self.kind, "verdict" | "recovery"))
-    }
-
     /// Returns the new health if it is a problem.
-    pub fn alarm(&self) -> Option<&str> {
-        let (_, after) = self.states()?;
-        let is_harmless = matches!(
-            Health::from_name(after),
-            Some(Health::Healthy | Health::Left | Health::Unseen)
-        );
-        (!is_harmless).then_some(after)
+    pub fn alarm(&self) -> Option<&OpenEnum<Health>> {
+        let harmless = [Health::Healthy, Health::Left, Health::Unseen];
+        self.health.as_ref().filter(|health| harmless.iter().all(|other| *health != other))
     }
 
     /// Tells whether two servers report the same event. Their reasons can differ.
     pub fn is_same(&self, other: &Self) -> bool {
-        self.about == other.about && self.kind == other.kind && self.change() == other.change()
-    }
-
-    /// Returns what happened, without how long the previous state lasted: each server measures that time itself.
-    fn change(&self) -> &str {
-        let what = self.parts().0;
-        what.split_once(" after ").map_or(what, |(change, _)| change)
+        self.about == other.about && self.kind == other.kind && self.title() == other.title()
     }
 }

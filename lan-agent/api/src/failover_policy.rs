@@ -120,6 +120,9 @@ pub struct CallingAgent {
     /// Whether its clients are load balancers that read the catalog (`http_config.catalog_failover`).
     #[serde(rename = "b", skip_serializing_if = "std::ops::Not::not")]
     pub serves_balancers: bool,
+    /// Whether the lookup only refreshes the agent's cache, so that no caller waits for it.
+    #[serde(rename = "r", skip_serializing_if = "std::ops::Not::not")]
+    pub is_refresh: bool,
 }
 
 /// The datacenters that may answer instead of the local one.
@@ -222,6 +225,16 @@ impl Serialize for FailoverMode {
 }
 
 impl FailoverPolicy {
+    /// Returns the datacenters that the policy names, some of them more than once.
+    pub fn datacenters(&self) -> impl Iterator<Item = &Datacenter> {
+        let listed = match &self.to {
+            DatacenterPreference::These(listed) => &listed[..],
+            DatacenterPreference::Nearest(_) => &[],
+        };
+        let weighted = self.mode.weights().into_iter().flat_map(BTreeMap::keys);
+        listed.iter().chain(weighted).chain(self.normal_sizes.keys())
+    }
+
     /// Returns how long it takes until all lookups have returned.
     pub fn return_over(&self) -> Duration {
         self.return_over.unwrap_or(self.hold_down)

@@ -9,7 +9,6 @@
 
 use std::time::Duration;
 
-use answers::status::is_certificate_error;
 use api::{
     catalog::{SYNC_FAILURE_TAG, SyncFailure, SyncFailureCause, UnreportedFailures},
     rpc::RpcError,
@@ -34,6 +33,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The tags that a server gets after its start: its cluster, the index of its gossip keys, and a segment.
 const LATER_TAGS: usize = 3;
 
+const UNREACHABLE: SyncHealth = SyncHealth::Failing(SyncFailureCause::Unreachable);
+
 /// Whether the agent can write to its servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum SyncHealth {
@@ -47,8 +48,7 @@ impl SyncHealth {
     pub(super) fn after(error: &RpcError) -> Self {
         match error {
             RpcError::NoLeader | RpcError::OutcomeUnknown => Self::Unknown,
-            RpcError::Disconnected(reason) => Self::disconnected(reason),
-            RpcError::Deadline(_) => Self::Failing(SyncFailureCause::Unreachable),
+            RpcError::Disconnected(_) | RpcError::Deadline(_) => UNREACHABLE,
             RpcError::Denied(_) | RpcError::Rebuilt { .. } => {
                 Self::Failing(SyncFailureCause::Denied)
             }
@@ -60,14 +60,6 @@ impl SyncHealth {
             | RpcError::NoServer { .. }
             | RpcError::NotPrimary(_)
             | RpcError::Failed(_) => Self::Failing(SyncFailureCause::Failed),
-        }
-    }
-
-    fn disconnected(reason: &str) -> Self {
-        if is_certificate_error(reason) {
-            Self::Failing(SyncFailureCause::Certificate)
-        } else {
-            Self::Failing(SyncFailureCause::Unreachable)
         }
     }
 }
@@ -138,13 +130,15 @@ fn health(agent: &Agent, last_sync: SyncHealth) -> SyncHealth {
         members.iter().any(|member| member.is_alive() && member.profile.role == NodeRole::Server)
     };
     let reachability = agent.rpc_client.server_status().borrow().reachability.clone();
-    match reachability {
+    let health = match reachability {
         Reachability::Connected => last_sync,
-        Reachability::Disconnected(reason) if has_live_server() => {
-            SyncHealth::disconnected(&reason)
-        }
+        Reachability::Disconnected(_) if has_live_server() => UNREACHABLE,
         Reachability::Disconnected(_) | Reachability::Leaderless => SyncHealth::Unknown,
+    };
+    if health == UNREACHABLE && agent.rpc_client.has_rejected_certificate() {
+        return SyncHealth::Failing(SyncFailureCause::Certificate);
     }
+    health
 }
 
 async fn announce(agent: &Agent, failure: Option<&SyncFailure>) {

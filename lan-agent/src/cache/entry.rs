@@ -40,6 +40,8 @@ pub struct CacheEntry {
     last_used_ms: AtomicU64,
     /// When fallback servers were last asked for it.
     pub(crate) fallback_ms: AtomicU64,
+    /// When the servers last heard that a caller uses it.
+    pub(crate) reported_ms: AtomicU64,
     refresh_state: AtomicU8,
     /// Whether a task refreshes the entry.
     has_refresher: AtomicBool,
@@ -73,6 +75,7 @@ impl CacheEntry {
             confirmed_ms: AtomicU64::new(0),
             last_used_ms: AtomicU64::new(now_ms),
             fallback_ms: AtomicU64::new(0),
+            reported_ms: AtomicU64::new(now_ms),
             refresh_state: AtomicU8::new(NONE),
             has_refresher: AtomicBool::new(false),
             is_token_known: AtomicBool::new(false),
@@ -136,7 +139,7 @@ impl CacheEntry {
     }
 
     /// Returns whether the answer contains no records.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.answer.load().as_ref().is_none_or(|answer| answer.body.len() <= EMPTY_LEN)
     }
 

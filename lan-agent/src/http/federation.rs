@@ -25,8 +25,17 @@ const DRAIN_OVER: Duration = Duration::from_secs(10 * 60);
 pub(super) async fn timeline(cx: RequestContext) -> ApiResult {
     let about = cx.query.get("dc").filter(|name| !name.is_empty());
     let about = about.map(Datacenter::new).transpose()?;
-    let operation = Operation::FederationTimeline { about, scope: FederationScope::Federation };
+    let operation = Operation::FederationTimeline {
+        latest: number(&cx.query, "latest")?,
+        about,
+        scope: FederationScope::Federation,
+    };
     Ok(ApiReply::answer(cx.read_local(operation).await?, IndexHeader::Yes))
+}
+
+/// `/v1/federation/report`: the facts for `causeway status`, as a server of the local datacenter or of `dc` gathers them.
+pub(super) async fn report(cx: RequestContext) -> ApiResult {
+    cx.answer_call(Operation::StatusReport { scope: FederationScope::Federation }).await
 }
 
 /// `/v1/federation/diagnose`: tests the paths from one server to all others, or to each `address`.
@@ -51,6 +60,7 @@ pub(super) async fn failover(cx: RequestContext) -> ApiResult {
         })?,
     };
     let explain = FailoverExplain {
+        services: Vec::new(),
         service,
         lost,
         overload_percent,
@@ -115,7 +125,8 @@ pub(super) async fn permit_return(cx: RequestContext) -> ApiResult {
 /// `/v1/federation/readiness`: whether datacenter `dc` or any can be lost now. Supports blocking.
 pub(super) async fn readiness(cx: RequestContext) -> ApiResult {
     let dc = cx.query.get("dc").filter(|name| !name.is_empty()).map(Datacenter::new).transpose()?;
-    let answer = cx.read_local(Operation::Readiness { dc }).await?;
+    let findings = number(&cx.query, "findings")?;
+    let answer = cx.read_local(Operation::Readiness { dc, findings }).await?;
     Ok(ApiReply::answer(answer, IndexHeader::Yes))
 }
 
@@ -170,6 +181,11 @@ async fn change_drain(cx: &RequestContext, change: DrainChange) -> ApiResult {
     let dc = Datacenter::new(cx.path_end()?)?;
     let answer = cx.read_local(Operation::Drain(DrainRequest { dc, change })).await?;
     Ok(ApiReply::answer(answer, IndexHeader::No))
+}
+
+fn number(query: &QueryParams, name: &str) -> Result<Option<usize>, RequestError> {
+    let parsed = query.get(name).map(str::parse).transpose();
+    parsed.map_err(|error| RequestError::bad_request(format!("Invalid {name}: {error}")))
 }
 
 fn duration(query: &QueryParams, name: &str) -> Result<Option<Duration>, RequestError> {

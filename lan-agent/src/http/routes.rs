@@ -252,6 +252,7 @@ fn operator_endpoints() -> Router<Arc<HttpState>> {
         "/v1/snapshot" => GET ByOperation snapshot::save, PUT ByOperation snapshot::restore;
         "/v1/snapshot/dry-run" => PUT ByOperation snapshot::preview;
         "/v1/federation/status" => GET ByOperation |cx| cx.answer_read(Operation::FederationStatus);
+        "/v1/federation/report" => GET ByOperation federation::report;
         "/v1/federation/timeline" => GET ByOperation federation::timeline;
         "/v1/federation/diagnose" => GET ByOperation federation::diagnose;
         "/v1/federation/failover" => GET ByOperation federation::failover;

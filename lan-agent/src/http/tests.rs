@@ -172,6 +172,7 @@ async fn requests_are_mapped_to_operations() {
     let get = |key, raw| Operation::Read(RecordRead::KvGet { key: text(key), raw });
     let delete = |cas| Operation::Write(RecordWrite::KvDelete { key: text("a"), cas });
     let timeline = |about: Option<&str>| Operation::FederationTimeline {
+        latest: None,
         about: about.map(|dc| dc.parse().unwrap()),
         scope: FederationScope::Federation,
     };
@@ -286,6 +287,7 @@ async fn forecast_requests_are_mapped_to_operations() {
         let service = service.map(Into::into);
         let scope = FederationScope::Federation;
         Operation::FailoverExplain(FailoverExplain {
+            services: Vec::new(),
             service,
             lost,
             overload_percent,

@@ -171,6 +171,10 @@ impl RpcClient for LinkRpcClient {
         Some(silent_since.map_or(status.since, |since| since.min(status.since)))
     }
 
+    fn has_rejected_certificate(&self) -> bool {
+        self.0.endpoint.paths().iter().any(|path| path.is_rejected)
+    }
+
     fn is_drained(&self) -> bool {
         let is_up = |path: &PeerPath| matches!(path.state, PathState::Up { .. });
         self.0

@@ -32,6 +32,11 @@ pub trait RpcClient: Send + Sync + 'static {
         status.disconnect_reason().map(|_| status.since)
     }
 
+    /// Returns whether a server cannot be reached because one side rejects the certificate of the other.
+    fn has_rejected_certificate(&self) -> bool {
+        false
+    }
+
     /// Returns whether the last step of a drain of the local datacenter is taken. Sends no request.
     fn is_drained(&self) -> bool;
 

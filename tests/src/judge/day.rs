@@ -13,6 +13,7 @@ mod reports;
 mod signals;
 mod silence;
 mod status;
+pub mod typos;
 
 use std::time::Duration;
 
@@ -57,20 +58,7 @@ struct Day {
 /// Runs a day that has one period for each entry of `incidents`.
 pub fn run(seed: u64, stories: &[Story], incidents: &[Option<Incident>]) -> Verdict {
     let permits_agents = !incidents.iter().flatten().any(|incident| incident.excludes_agents());
-    let truth = |story: &Story| {
-        Truth::new(Story { has_agent: story.has_agent && permits_agents, ..story.clone() })
-    };
-    let mut day = Day {
-        federation: Federation::start(seed, stories.len()),
-        services: stories.iter().map(truth).collect(),
-        morning: Duration::ZERO,
-        backups: Vec::new(),
-        restored: None,
-        drained: None,
-        recovered: None,
-        verdict: Verdict::default(),
-    };
-
+    let mut day = Day::new(seed, stories, permits_agents);
     day.begin();
     for (period, incident) in incidents.iter().enumerate() {
         match incident {
@@ -84,7 +72,23 @@ pub fn run(seed: u64, stories: &[Story], incidents: &[Option<Incident>]) -> Verd
 }
 
 impl Day {
-    fn begin(&mut self) {
+    fn new(seed: u64, stories: &[Story], permits_agents: bool) -> Self {
+        let truth = |story: &Story| {
+            Truth::new(Story { has_agent: story.has_agent && permits_agents, ..story.clone() })
+        };
+        Self {
+            federation: Federation::start(seed, stories.len()),
+            services: stories.iter().map(truth).collect(),
+            morning: Duration::ZERO,
+            backups: Vec::new(),
+            restored: None,
+            drained: None,
+            recovered: None,
+            verdict: Verdict::default(),
+        }
+    }
+
+    fn deploy(&mut self) {
         for dc in 0..DATACENTERS {
             let stories = self.services.iter().map(|truth| &truth.story).enumerate();
             let policies = stories.flat_map(|(service, story)| story.policy_writes(service, dc));
@@ -92,6 +96,10 @@ impl Day {
         }
         self.register();
         self.federation.run(SETTLING_TIME);
+    }
+
+    fn begin(&mut self) {
+        self.deploy();
         self.observe();
 
         // The datacenters have got their instances one after the other, so some lookups still move back.

@@ -14,13 +14,13 @@ use api::{
     rpc::{Consistency, FailoverExplain, Operation, RecordWrite, RpcRequest, operation},
 };
 use bytes::Bytes;
+use findings::Summary;
 use futures::{StreamExt, stream};
 use lan_agent::{Agent, local::state::DefinitionSource};
 use raft::Raft;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use serde_json::{Value, json};
 use uuid::Uuid;
-use web_ui::summary::Summary;
 
 use super::{
     DATACENTERS, SETTLING_TIME, datacenter_name,
@@ -268,6 +268,7 @@ impl Federation {
     /// Returns the status of all services as a datacenter reports it, with the forecast for the loss of another one.
     pub(super) fn explain(&mut self, by: usize, lost: Option<usize>) -> Value {
         let explain = FailoverExplain {
+            services: Vec::new(),
             service: None,
             lost: lost.into_iter().map(datacenter_name).collect(),
             overload_percent: operation::OVERLOAD_PERCENT,

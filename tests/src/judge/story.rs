@@ -101,6 +101,8 @@ pub struct Story {
     pub caller: Caller,
     /// Whether a real agent registers the instances of dc1.
     pub has_agent: bool,
+    /// The datacenter whose name has a typing error in the policy.
+    pub misspelled: Option<usize>,
     /// Whether the story begins right after the first deployment, which saves the simulation of ten idle minutes.
     pub is_new: bool,
     pub sizes: [usize; DATACENTERS],
@@ -193,6 +195,7 @@ impl Story {
             selection: Selection::All,
             caller: Caller::Passing,
             has_agent: false,
+            misspelled: None,
             is_new: true,
             sizes,
             capacities: [1; 3],
@@ -237,6 +240,7 @@ impl Story {
             selection,
             caller,
             has_agent: rng.random_bool(0.1),
+            misspelled: None,
             is_new: false,
             sizes: *SIZES.choose(rng).unwrap(),
             capacities: *[[1, 1, 1], [1, 1, 1], [1, 2, 3]].choose(rng).unwrap(),
@@ -256,8 +260,7 @@ impl Story {
             writes.push(RecordWrite::ConfigSet { entry, cas: None });
         }
         if self.policy == Policy::Query {
-            let datacenters = Vec::from_iter((0..DATACENTERS).map(datacenter_name));
-            let lookup = json!({ "Service": name, "Failover": { "Datacenters": datacenters } });
+            let lookup = json!({ "Service": name, "Failover": { "Datacenters": self.listed() } });
             let query = json!({ "Name": name, "Service": lookup }).to_string().into();
             let id = Uuid::from_u128(1 + service as u128).to_string().into();
             writes.push(RecordWrite::QuerySet { id, query, new: true });
@@ -265,9 +268,15 @@ impl Story {
         writes.into_iter().map(Operation::Write).collect()
     }
 
+    /// Returns the names of the datacenters as the operator has written them.
+    fn listed(&self) -> Vec<String> {
+        let typo = |dc| if self.misspelled == Some(dc) { "x" } else { "" };
+        (0..DATACENTERS).map(|dc| format!("{}{}", datacenter_name(dc), typo(dc))).collect()
+    }
+
     fn resolver(&self, service: &str) -> Value {
         let mut failover = self.policy.settings();
-        failover["Datacenters"] = json!(Vec::from_iter((0..DATACENTERS).map(datacenter_name)));
+        failover["Datacenters"] = json!(self.listed());
         failover["HoldDown"] = format!("{}s", HOLD_DOWN.as_secs() / 5).into();
         json!({
             "Kind": "service-resolver",

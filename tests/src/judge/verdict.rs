@@ -35,6 +35,8 @@ pub enum Property {
     Status,
     /// `causeway status` warns of every fault that has lasted for a minute, and names its service or datacenter.
     FaultShown,
+    /// `causeway status` calls every service down whose callers get nothing, and names no caller that does not exist.
+    DownShown,
     /// `causeway status` does not warn of ordinary work.
     NoFalseWarning,
     /// A service without a finding survives the loss of a datacenter as the forecast has said.
@@ -107,8 +109,8 @@ impl Verdict {
     /// Returns the properties whose situation has never occurred.
     pub fn never_checked(&self) -> Vec<Property> {
         use Property::{
-            Drained, FaultShown, Forecast, GentleReturn, HealthUrl, NoDeadEnd, NoFalseWarning,
-            NoMemory, Quiet, Relief, Return, Signals, Status,
+            DownShown, Drained, FaultShown, Forecast, GentleReturn, HealthUrl, NoDeadEnd,
+            NoFalseWarning, NoMemory, Quiet, Relief, Return, Signals, Status,
         };
         let all = [
             Quiet,
@@ -119,6 +121,7 @@ impl Verdict {
             Return,
             Status,
             FaultShown,
+            DownShown,
             NoFalseWarning,
             Forecast,
             HealthUrl,

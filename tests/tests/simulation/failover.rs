@@ -249,6 +249,7 @@ impl FailoverSimulation {
     /// and where they would go without the datacenters in `lost`.
     fn explain(&mut self, by: usize, lost: &[usize]) -> BTreeMap<String, [Vec<String>; 2]> {
         let operation = Operation::FailoverExplain(FailoverExplain {
+            services: Vec::new(),
             service: Some("web".into()),
             lost: lost.iter().map(|dc| datacenter_name(*dc)).collect(),
             overload_percent: 200,

@@ -217,6 +217,7 @@ impl Federation {
 
     fn explain(&mut self) -> Value {
         let explain = FailoverExplain {
+            services: Vec::new(),
             service: None,
             lost: vec![datacenter_name(self.target)],
             overload_percent: 200,
@@ -294,7 +295,7 @@ fn readiness_and_explain_predict_a_loss() {
         check_forecast(federation.gateway_mode, &report, "/Now", &before);
         let by = federation.random_datacenter();
         let dc = Some(datacenter_name(federation.target));
-        let readiness = federation.ask(by, Operation::Readiness { dc });
+        let readiness = federation.ask(by, Operation::Readiness { dc, findings: None });
 
         federation.cluster.retire(federation.target);
         federation.cluster.run(SETTLING_TIME);

@@ -31,7 +31,6 @@ use tests::{
     simulated_cluster::{NodeWorkload, SimulatedCluster, snapshots},
 };
 use uuid::Uuid;
-use web_ui::summary::SummaryReader;
 
 use self::callers::{Caller, Expectation, Facts};
 
@@ -422,8 +421,10 @@ impl Story {
     fn has_problem(&mut self, title: &str) -> bool {
         let agent = self.cluster.lookup_agent(THIRD_SERVER, "operator", ClientFailover::Lookups);
         agent.config.tokens.set(TokenName::Default, Secret::new(ROOT)).unwrap();
-        let reader = SummaryReader::new(self.connect(THIRD_SERVER, &agent));
-        let summary = self.cluster.complete(THIRD_SERVER, async move { reader.read().await });
+        let mut connection = self.connect(THIRD_SERVER, &agent);
+        let summary = self
+            .cluster
+            .complete(THIRD_SERVER, async move { cli::status::read(&mut connection).await });
         summary.unwrap().unwrap().problems.iter().any(|problem| problem.title.starts_with(title))
     }
 

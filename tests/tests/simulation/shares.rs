@@ -129,6 +129,7 @@ impl Federation {
     /// Returns the forecast for the callers in dc1, as dc3 gives it.
     fn forecast(&mut self, lost: Option<usize>) -> Value {
         let explain = FailoverExplain {
+            services: Vec::new(),
             service: Some("web".into()),
             lost: lost.into_iter().map(datacenter_name).collect(),
             overload_percent: 200,
@@ -388,6 +389,7 @@ fn the_nearest_datacenter_gets_its_lookups_back_by_the_rules() {
         federation.cluster.run(3 * SETTLING_TIME);
         let shares = |federation: &mut Federation| {
             let explain = FailoverExplain {
+                services: Vec::new(),
                 service: None,
                 lost: Vec::new(),
                 overload_percent: 200,

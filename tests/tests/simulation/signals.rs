@@ -124,7 +124,11 @@ impl Federation {
     fn timeline(&mut self) -> String {
         self.ask(
             0,
-            Operation::FederationTimeline { about: None, scope: FederationScope::Federation },
+            Operation::FederationTimeline {
+                latest: None,
+                about: None,
+                scope: FederationScope::Federation,
+            },
         )
         .to_string()
     }
@@ -154,7 +158,8 @@ impl Federation {
 
     /// Returns the readiness of dc1, as dc3 gives it.
     fn readiness(&mut self) -> Value {
-        self.ask(2, Operation::Readiness { dc: Some(datacenter_name(0)) })[0].clone()
+        self.ask(2, Operation::Readiness { dc: Some(datacenter_name(0)), findings: None })[0]
+            .clone()
     }
 
     fn change_drain(&mut self, change: DrainChange) -> Value {

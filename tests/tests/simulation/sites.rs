@@ -246,8 +246,9 @@ fn the_readiness_tells_whether_writes_survive_the_loss_of_a_site() {
             [(0, 2, true), (0, 3, false), (4, 3, true)][seed as usize % 3];
         cluster.apply_faults(&ActiveFaults { down: [failed].into(), ..ActiveFaults::default() });
         cluster.run(SETTLE);
-        let answer =
-            cluster.request(beside[2], Operation::Readiness { dc: Some(site(lost)) }).unwrap();
+        let answer = cluster
+            .request(beside[2], Operation::Readiness { dc: Some(site(lost)), findings: None })
+            .unwrap();
         let report: Value = serde_json::from_slice(&answer.body).unwrap();
 
         let mut faults = lose(&cluster, &site(lost), Loss::Crash);
@@ -270,8 +271,9 @@ fn a_site_cannot_be_lost_while_the_other_two_do_not_reach_each_other() {
         cluster.apply_faults(&faults);
         cluster.run(SETTLE);
         for node in beside {
-            let answer =
-                cluster.request(node, Operation::Readiness { dc: Some(site(third)) }).unwrap();
+            let answer = cluster
+                .request(node, Operation::Readiness { dc: Some(site(third)), findings: None })
+                .unwrap();
             let report = String::from_utf8_lossy(&answer.body);
             assert!(report.contains("loses its majority without the site"), "{report}");
         }

@@ -26,7 +26,7 @@ const FILE_LINES_MAX: usize = 700;
 const FUNCTION_LINES_MAX: usize = 70;
 
 /// Each crate with the workspace crates that it may depend on.
-const CRATES: [(&str, &[&str]); 25] = [
+const CRATES: [(&str, &[&str]); 26] = [
     ("decisions", &[]),
     ("causeway-controller", &["decisions"]),
     ("seeds", &[]),
@@ -77,7 +77,21 @@ const CRATES: [(&str, &[&str]); 25] = [
             "raft",
         ],
     ),
-    ("cli", &["primitives", "topology", "certs", "api", "answers", "client", "host", "state"]),
+    ("findings", &["primitives", "topology", "api", "answers"]),
+    (
+        "cli",
+        &[
+            "primitives",
+            "topology",
+            "certs",
+            "api",
+            "answers",
+            "findings",
+            "client",
+            "host",
+            "state",
+        ],
+    ),
     ("discovery", &["primitives", "topology", "api", "answers", "client"]),
     (
         "proxy",
@@ -111,7 +125,7 @@ const CRATES: [(&str, &[&str]); 25] = [
             "wan-federation",
         ],
     ),
-    ("web-ui", &["primitives", "topology", "api", "answers", "client", "host", "drills"]),
+    ("web-ui", &["primitives", "topology", "api", "answers", "findings", "host", "drills"]),
     (
         "dc-server",
         &[
@@ -161,7 +175,7 @@ const CRATES: [(&str, &[&str]); 25] = [
             "proxy",
             "xds",
             "drills",
-            "web-ui",
+            "findings",
             "dc-server",
         ],
     ),
@@ -266,6 +280,7 @@ fn directory_of(name: &str) -> &str {
         "state" => "dc-server/state",
         "raft" => "dc-server/raft",
         "server" => "dc-server/server",
+        "findings" => "dc-server/findings",
         "cli" => "dc-server/cli",
         "discovery" => "lan-agent/mesh/discovery",
         "proxy" => "lan-agent/mesh/proxy",
@@ -290,6 +305,7 @@ fn crate_of(path: &str) -> &str {
         "host",
         "state",
         "raft",
+        "findings",
         "cli",
         "discovery",
         "proxy",

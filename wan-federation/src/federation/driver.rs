@@ -269,6 +269,7 @@ impl FederationDriver {
             removals: self.state.removals.load_full(),
             refused_servers: refused.collect(),
             rejections: self.pool.rejections(),
+            rejected_certificates: self.paths.rejected(&members),
             failed_joins: self.seeds.failures(
                 |addr| self.pool.is_member_or_gateway(addr),
                 |addr| self.pool.exclusion_by(addr).or_else(|| self.paths.failure(addr)),

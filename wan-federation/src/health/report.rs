@@ -1,6 +1,11 @@
 //! Everything a server knows about the datacenters at one moment, for `/v1/federation/status`.
 
-use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
 
 use topology::{
     Datacenter, MemberStatus, NodeName,
@@ -28,6 +33,8 @@ pub struct FederationReport {
     pub refused_servers: Vec<(u64, ClusterConflict)>,
     /// The datacenters whose servers reject this one, with the reasons.
     pub rejections: BTreeMap<Datacenter, String>,
+    /// The datacenters with a server that this one cannot reach, because one side rejects the certificate of the other.
+    pub rejected_certificates: BTreeSet<Datacenter>,
     /// The configured join addresses that lead to no alive member, with the reasons.
     pub failed_joins: BTreeMap<String, String>,
     /// Whether there are configured join addresses, and each of them leads to an alive member.

@@ -15,7 +15,7 @@
 
 use std::{
     borrow::Cow,
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
 };
 
 use serde::{Deserialize, Serialize};
@@ -57,6 +57,8 @@ primitives::named_enum! {
         Return = "return",
         /// An operator has restored a snapshot.
         Restore = "restore",
+        /// A snapshot was saved. Only the record of who acted has these events.
+        Backup = "backup",
     }
 }
 
@@ -69,6 +71,22 @@ pub struct TimelineNote {
     /// A sentence without a full stop, truncated to [`TEXT_LEN_MAX`].
     pub text: String,
     pub summary: Option<EventSummary>,
+    pub facts: EventFacts,
+}
+
+/// What programs need to know about an event, so that they never search its text. The JSON is described in the crate `answers`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct EventFacts {
+    /// What happened, without reasons and measurements. Empty if the text has nothing else.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub title: String,
+    /// The new health, in a verdict or a recovery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<Cow<'static, str>>,
+    /// Only in an effect on the lookups of services: the datacenters that have lost lookups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moved_from: Option<BTreeSet<Datacenter>>,
 }
 
 /// A version of an event's text without names, for readers whose token may not read those names.
@@ -82,7 +100,19 @@ pub struct EventSummary {
 
 impl TimelineNote {
     pub fn new(about: &Datacenter, kind: TimelineEventKind, text: impl Into<String>) -> Self {
-        Self { about: about.clone(), kind, text: text.into(), summary: None }
+        let facts = EventFacts::default();
+        Self { about: about.clone(), kind, text: text.into(), summary: None, facts }
+    }
+
+    /// Creates a note whose text is the title, a colon and the reason.
+    pub fn with_reason(
+        about: &Datacenter,
+        kind: TimelineEventKind,
+        title: String,
+        reason: impl std::fmt::Display,
+    ) -> Self {
+        let note = Self::new(about, kind, format!("{title}: {reason}"));
+        Self { facts: EventFacts { title, ..EventFacts::default() }, ..note }
     }
 
     /// Creates a note with details that not every reader of the timeline may see.
@@ -92,7 +122,10 @@ impl TimelineNote {
         text: String,
         details: &str,
     ) -> Self {
-        let note = Self::new(about, kind, format!("{text}{details}"));
+        let mut note = Self::new(about, kind, format!("{text}{details}"));
+        if !details.is_empty() {
+            note.facts.title.clone_from(&text);
+        }
         Self {
             summary: (!details.is_empty()).then_some(EventSummary { text, service: None }),
             ..note
@@ -116,6 +149,8 @@ pub struct TimelineEvent {
     /// The name of a [`TimelineEventKind`], or one of a later version.
     pub kind: Cow<'static, str>,
     pub text: String,
+    #[serde(flatten)]
+    pub facts: EventFacts,
     /// The text for readers who may not see the full one. It is never sent: each server selects the
     /// text for its own events before it answers.
     #[serde(skip)]
@@ -140,7 +175,7 @@ impl FederationTimeline {
 
     /// Adds an event; `now_ms` is in milliseconds since 1970.
     pub fn record(&mut self, now_ms: u64, entry: TimelineNote) -> &TimelineEvent {
-        let TimelineNote { about, kind, mut text, summary } = entry;
+        let TimelineNote { about, kind, mut text, summary, facts } = entry;
         text.truncate(text.floor_char_boundary(TEXT_LEN_MAX));
 
         let observation = TimelineEventKind::Observation;
@@ -161,6 +196,7 @@ impl FederationTimeline {
             about,
             kind: kind.as_str().into(),
             text,
+            facts,
             summary,
         });
         self.next += 1;

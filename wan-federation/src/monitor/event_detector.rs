@@ -15,7 +15,7 @@ use super::assignment::ServerKey;
 use crate::{
     health::{
         DOWN_MIN, DatacenterHealth, HealthChange, Observation, PathStatus,
-        timeline::{TimelineEventKind, TimelineNote},
+        timeline::{EventFacts, TimelineEventKind, TimelineNote},
     },
     routing::{
         limiter::RequestLimiter,
@@ -89,15 +89,17 @@ impl EventDetector {
         self.down.retain(|key| seen.contains_key(key));
         for ((dc, name), seen) in seen {
             let key = (dc.clone(), name.clone());
-            let text = match seen.path {
+            let kind = TimelineEventKind::Observation;
+            events.push(match seen.path {
                 PathStatus::Down if seen.age >= DOWN_MIN && self.down.insert(key.clone()) => {
                     let why = if seen.reason.is_empty() { "no path" } else { &seen.reason };
-                    format!("{name} is unreachable: {why}")
+                    TimelineNote::with_reason(dc, kind, format!("{name} is unreachable"), why)
                 }
-                PathStatus::Up if self.down.remove(&key) => format!("{name} is reachable again"),
+                PathStatus::Up if self.down.remove(&key) => {
+                    TimelineNote::new(dc, kind, format!("{name} is reachable again"))
+                }
                 PathStatus::Down | PathStatus::Up | PathStatus::Unknown => continue,
-            };
-            events.push(TimelineNote::new(dc, TimelineEventKind::Observation, text));
+            });
         }
     }
 }
@@ -188,13 +190,16 @@ fn health_change(change: &HealthChange, events: &mut Vec<TimelineNote>) {
     let after = verdict.health;
     let evidence = &verdict.evidence;
     let is_recovery = after == DatacenterHealth::Healthy && before.is_unhealthy();
-    let text = if is_recovery {
-        format!("{before} -> {after} after {:.1}s: {evidence}", lasted.as_secs_f64())
+    let title = format!("{before} -> {after}");
+    let mut note = if is_recovery {
+        let text = format!("{title} after {:.1}s: {evidence}", lasted.as_secs_f64());
+        TimelineNote::new(dc, TimelineEventKind::Recovery, text)
     } else {
-        format!("{before} -> {after}: {evidence}")
+        TimelineNote::new(dc, TimelineEventKind::Verdict, format!("{title}: {evidence}"))
     };
-    let kind = if is_recovery { TimelineEventKind::Recovery } else { TimelineEventKind::Verdict };
-    events.push(TimelineNote::new(dc, kind, text));
+    note.facts = EventFacts { title, health: Some(after.as_str().into()), moved_from: None };
+    events.push(note);
+
     let text = match (before.accepts_requests(), after.accepts_requests()) {
         (true, false) => "requests are no longer sent there",
         (false, true) => "requests are sent there again",

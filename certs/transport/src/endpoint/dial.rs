@@ -124,8 +124,7 @@ impl EndpointState {
             let report = OutcomeReport(Arc::clone(&dialing.outcome));
             let attempt = async move {
                 let result = shared.attempt(&target, &retry_signal).await;
-                let failure = result.as_ref().err().map(|error| error.to_string().into());
-                shared.table.lock().dial_ended(Instant::now(), target.addr, failure);
+                shared.table.lock().dial_ended(Instant::now(), target.addr, result.as_ref().err());
                 shared.notify_change();
                 report.set(result);
             };
@@ -396,7 +395,7 @@ impl EndpointState {
 }
 
 /// Tells whether one side rejected the other's certificate.
-fn is_rejection(error: &ConnectError) -> bool {
+pub(super) fn is_rejection(error: &ConnectError) -> bool {
     matches!(error, ConnectError::PeerRejected { .. } | ConnectError::RejectedByPeer { .. })
 }
 

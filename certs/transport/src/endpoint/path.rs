@@ -16,6 +16,8 @@ pub struct PeerPath {
     pub peer: Option<Arc<Identity>>,
     pub addr: SocketAddr,
     pub state: PathState,
+    /// Whether there is no connection because one side rejects the certificate of the other.
+    pub is_rejected: bool,
     /// Smoothed round-trip time of the current connection; `None` without a connection.
     pub rtt: Option<Duration>,
     /// Number of recent pings of both sides, including lost pings, at most 64 of each side.

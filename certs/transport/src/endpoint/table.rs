@@ -95,6 +95,8 @@ struct PeerEntry {
     /// Since when the peer is unreachable, and the latest reason. It is cleared when a connection
     /// comes up, and ignored while the peer is connected.
     down: Option<(Instant, Arc<str>)>,
+    /// Whether the last attempt has failed because one side rejects the certificate of the other.
+    is_rejected: bool,
     /// Until when the peer probably refuses connections because it is shutting down; `None` if the
     /// last connection ended for another reason.
     stopping_until: Option<Instant>,
@@ -295,20 +297,26 @@ impl PeerTable {
 
     /// Notes the end of an attempt. `failure` is `None` after a success; an error marks the peer as
     /// down and starts its backoff.
-    pub(super) fn dial_ended(&mut self, now: Instant, addr: SocketAddr, failure: Option<Arc<str>>) {
+    pub(super) fn dial_ended(
+        &mut self,
+        now: Instant,
+        addr: SocketAddr,
+        failure: Option<&ConnectError>,
+    ) {
         debug_assert!(
             self.entries.get(&addr).is_some_and(|entry| entry.dialing.is_some()),
             "an attempt stays in the table until it ends: {addr}"
         );
         let Some(entry) = self.entries.get_mut(&addr) else { return };
         entry.dialing = None;
-        let Some(reason) = failure else { return };
+        entry.is_rejected = failure.is_some_and(super::dial::is_rejection);
+        let Some(error) = failure else { return };
 
         entry.failures = entry.failures.saturating_add(1);
         entry.not_before =
             Some(now + self.backoff.jittered_delay(entry.failures, &mut self.random));
         let since = entry.down.as_ref().map_or(now, |(since, _)| *since);
-        entry.down = Some((since, reason));
+        entry.down = Some((since, error.to_string().into()));
 
         self.spread_retry(now, addr);
         self.evict_failed();
@@ -359,6 +367,7 @@ impl PeerTable {
         entry.failures = 0;
         entry.not_before = None;
         entry.down = None;
+        entry.is_rejected = false;
         let is_first = self.live.is_empty();
         self.live.insert(connection.addr, Arc::clone(connection));
 
@@ -643,6 +652,7 @@ impl PeerEntry {
             peer: last.peer,
             addr,
             state,
+            is_rejected: self.is_rejected && self.live.is_none(),
             rtt,
             heartbeats,
             heartbeats_lost,

@@ -12,16 +12,21 @@ use answers::{
         lookup_name,
     },
 };
+use findings::{
+    Topic,
+    lookups::{explanation, is_unusual, last_resort},
+};
 use host::log::escape::escape;
 use serde::Serialize;
 use serde_json::{Value, json};
-use topology::Datacenter;
+use topology::{Datacenter, letter_case::is_same_name};
 
 use super::{check_name, error_rates, fetch_report, format_shares, print_gaps, require_service};
 use crate::{
     CliCommand, FORMAT, Invocation,
     document::Document,
     response::list,
+    status::print_findings,
     table::{EMPTY_CELL, columns, known, row},
 };
 
@@ -43,15 +48,6 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
     },
     ..CliCommand::for_agent(run)
 };
-
-/// The reasons of lookups that have moved, for servers that name no ceilings.
-const MOVED: [(Reason, &str); 5] = [
-    (Reason::Unreachable, "a datacenter or its mesh gateways cannot be reached"),
-    (Reason::TooFewHealthy, "too few healthy instances"),
-    (Reason::Waiting, "not moved back yet"),
-    (Reason::Drained, "a datacenter is drained"),
-    (Reason::ChecksIgnored, "health checks are ignored (failover.max_failing)"),
-];
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -128,6 +124,12 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         call.print_json(&json!(status))?;
     } else {
         call.show(status.format())?;
+        let service = call.args.text("service");
+        print_findings(call, &mut client, |finding| {
+            finding.topic == Topic::Failover
+                && service
+                    .is_none_or(|wanted| finding.services.iter().any(|it| is_same_name(wanted, it)))
+        })?;
     }
     for dc in status.lost {
         writeln!(call.io.err, "{dc} is lost, so its callers are not listed")?;
@@ -143,8 +145,8 @@ fn affected_lookups<'a>(report: &'a FailoverReport, as_sent: &Value) -> Vec<Affe
         }
         let callers_as_sent = list(as_sent, "Callers").iter().chain(list(as_sent, "Lookups"));
         for (caller, as_sent) in service.all_lookups().zip(callers_as_sent) {
-            let text = reasons(&caller.answers).join("; ");
-            if !text.is_empty() {
+            if is_unusual(&caller.answers) {
+                let text = describe(&caller.answers);
                 let as_sent = as_sent.clone();
                 let service = &service.service;
                 lookups.push(AffectedLookup { as_sent, service, text, caller: Some(caller) });
@@ -169,27 +171,13 @@ fn failing_paths(report: &FailoverReport) -> Vec<FailingPath<'_>> {
     paths
 }
 
-/// Returns why a lookup has moved or has no instances; nothing if it is answered as usual.
-fn reasons(answers: &Answers) -> Vec<String> {
-    let mut reasons = Vec::from_iter(answers.ceilings.iter().map(|ceiling| &*ceiling.text));
-    if reasons.is_empty() {
-        reasons.extend(
-            MOVED.iter().find(|(reason, _)| *reason == answers.reason).map(|(_, text)| *text),
-        );
-    }
-    if answers.now.is_empty() {
-        reasons.insert(
-            0,
-            if reasons.is_empty() { "unavailable: no healthy instance" } else { "unavailable" },
-        );
-    }
-    reasons.extend(answers.unconfirmed.iter().map(|group| &*group.text));
-    reasons.extend(answers.pending_return.as_ref().map(|pending| &*pending.text));
-    reasons.extend(answers.overload.as_ref().map(|overload| &*overload.text));
-
-    let incomplete =
-        answers.sizes.iter().filter(|size| size.healthy < size.normal && !reasons.is_empty());
-    reasons.iter().map(ToString::to_string).chain(incomplete.map(ToString::to_string)).collect()
+/// Says why a lookup has moved or has no instances, and what its return waits for.
+fn describe(answers: &Answers) -> String {
+    let unavailable = answers.now.is_empty().then(|| "unavailable".to_owned());
+    let pending = answers.pending_return.as_ref().map(|pending| pending.text.clone());
+    let incomplete = answers.sizes.iter().filter(|size| size.healthy < size.normal);
+    let parts = unavailable.into_iter().chain([explanation(answers)]).chain(pending);
+    Vec::from_iter(parts.chain(incomplete.map(ToString::to_string))).join("; ")
 }
 
 impl Status<'_> {
@@ -231,8 +219,8 @@ impl<'a> AffectedLookup<'a> {
         let Some(CallerReport { datacenter, answers, .. }) = self.caller else {
             return row([self.service, EMPTY_CELL, EMPTY_CELL, EMPTY_CELL, &self.text]);
         };
-        let answered_by = match answers.unconfirmed.iter().find(|group| group.last_resort) {
-            Some(group) => format!("{} (unconfirmed)", group.datacenter),
+        let answered_by = match last_resort(answers) {
+            Some(dc) => format!("{dc} (unconfirmed)"),
             None => format_shares(self.service, answers, &answers.now),
         };
         row([

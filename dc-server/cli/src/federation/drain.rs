@@ -4,10 +4,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use answers::{
     OpenEnum::Known,
-    callers::{CallerList, CallerVerdict, GUIDE},
+    callers::{CallerList, CallerVerdict},
     drain::{DrainAnswer, DrainStatus},
 };
 use anyhow::{Context, bail};
+use findings::{Step, drains};
 use host::log::escape::escape;
 use serde_json::Value;
 use topology::{
@@ -188,6 +189,7 @@ fn wait(
     goal: Goal,
 ) -> anyhow::Result<()> {
     let mut printed = None;
+    let mut last_text = String::new();
     let mut polls = 0;
     let mut unknown_polls = 0;
     loop {
@@ -224,7 +226,16 @@ fn wait(
         if is_json && is_over {
             call.print_json(&json[position])?;
         } else if !is_json && (is_over || progress != printed) {
-            call.print(describe(drain))?;
+            // The headline always, and of the other lines only the new ones.
+            let text = describe(drain);
+            let is_new = |(number, line): &(usize, &str)| {
+                *number == 0 || !last_text.lines().any(|known| known == *line)
+            };
+            call.print(
+                Vec::from_iter(text.lines().enumerate().filter(is_new).map(|(_, line)| line))
+                    .join("\n"),
+            )?;
+            last_text = text;
         }
         if let Some(exit_code) = outcome {
             call.exit_code = exit_code;
@@ -333,9 +344,7 @@ fn headline(drain: &DrainStatus) -> String {
     let DrainStatus { datacenter: dc, share, .. } = drain;
     let kind = if drain.practice.is_some() { " (practice)" } else { "" };
     let (state, progress) = match (&drain.state, drain.remaining_count) {
-        _ if drain.cut_off => {
-            ("unconfirmed", "it cannot be reached, and may still answer its own callers")
-        }
+        _ if drain.cut_off => ("unreachable", "all steps of its drain were taken"),
         (_, 0) if drain.unconfirmed => {
             ("unconfirmed", "all steps are taken, but not all datacenters have answered")
         }
@@ -370,12 +379,6 @@ fn describe(drain: &DrainStatus) -> String {
     };
     let names = |all: &[Datacenter]| Vec::from_iter(all.iter().map(Datacenter::as_str)).join(", ");
     add("paused", &drain.paused);
-    if drain.paused_by_rule {
-        add(
-            "continues",
-            "when the cause is gone, or if you repeat the drain and name this rule with -override",
-        );
-    }
     add("still has the leader of", &names(&drain.leader_of));
     let listed = drain.remaining.iter().take(REMAINING_MAX);
     for lookup in listed.clone() {
@@ -410,10 +413,13 @@ fn describe(drain: &DrainStatus) -> String {
     for (label, text) in drain.callers.iter().flat_map(|list| list.lines(REMAINING_MAX)) {
         add(label, &text);
     }
-    if caller_verdict(drain) == CallerVerdict::Seen {
-        add("to make callers follow", GUIDE);
-    }
     add("no answer from", &names(&drain.unknown));
+    if drain.is_active() {
+        add(
+            "what to do",
+            &Vec::from_iter(drains::action(drain).iter().map(Step::to_string)).join(" "),
+        );
+    }
     lines.join("\n")
 }
 

@@ -1,7 +1,10 @@
 //! `federation ready`, `federation accept`: whether datacenters can be lost now, and what may fail.
 
+use std::io::Write;
+
 use answers::{
     drain::DrainAnswer,
+    failure::Failure,
     readiness::{Finding, Readiness, ReadinessReport},
 };
 use host::log::escape::escape;
@@ -15,6 +18,8 @@ use crate::{
     table::{columns, row},
     terminal::Style,
 };
+
+const UNKNOWN: u8 = 3;
 
 /// Maximum number of printed findings for each datacenter. `-format=json` has all.
 const FINDINGS_MAX: usize = 25;
@@ -71,13 +76,21 @@ fn accept(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let dc = call.args.positional.first();
     let query: Vec<(&str, &str)> = dc.iter().map(|dc| ("dc", dc.as_str())).collect();
-    let (reports, json): (Vec<ReadinessReport>, _) = call
-        .client()?
-        .get("/v1/federation/readiness", &query)
-        .read_with_json("Error reading the readiness")?;
+    let response = call.client()?.get("/v1/federation/readiness", &query);
+    if let Ok(response) = &response
+        && Failure::of(response.status.as_u16(), &String::from_utf8_lossy(&response.body))
+            == Failure::NoLeader
+    {
+        call.exit_code = UNKNOWN;
+        let text = "The readiness is unknown, because this datacenter has no leader. Run `causeway status`, or ask in another datacenter.";
+        return Ok(writeln!(call.io.err, "{text}")?);
+    }
+
+    let (reports, json): (Vec<ReadinessReport>, _) =
+        response.read_with_json("Error reading the readiness")?;
     call.exit_code = match reports.iter().map(|report| report.ready).min() {
         Some(Readiness::No) => 2,
-        Some(Readiness::Unknown) => 3,
+        Some(Readiness::Unknown) => UNKNOWN,
         Some(Readiness::Yes) | None => 0,
     };
     if call.wants_json()? {
@@ -96,7 +109,10 @@ fn format_report(report: &ReadinessReport) -> Document {
     let calculated = format_time(report.calculated_ms, DATE_AND_TIME);
     let age = report.data_age_ms.div_ceil(1000);
     let question = if report.stretched { "can lose any one site" } else { "can be lost" };
-    let mut head = Document::from(format!("{dc} {question}: "))
+    // For a datacenter that is already lost, "can be lost: yes" alone would sound like a forecast.
+    let state =
+        report.state.as_ref().map(|state| format!(", which is {state} now,")).unwrap_or_default();
+    let mut head = Document::from(format!("{dc}{state} {question}: "))
         + Document::painted(style, report.ready.as_str())
         + format!(" (calculated {calculated}, data at most {age} s old)\n");
 
@@ -110,7 +126,6 @@ fn format_report(report: &ReadinessReport) -> Document {
     if findings.len() > FINDINGS_MAX {
         lines.push(format!("  and {} more (-format=json)", findings.len() - FINDINGS_MAX));
     }
-    lines.extend(report.state.as_ref().map(|state| format!("Now: {dc} is {state}")));
     lines.push(format_practice(report));
     lines.push(format!("Not checked: {}", report.not_checked.join(", ")));
     head + lines.join("\n")

@@ -6,14 +6,15 @@ use answers::status::{
     DatacenterStatus, FederationStatus, Health, MatrixRow, PrimaryDatacenter, RefusedServer, Route,
     Routes,
 };
-use host::log::escape::escape;
+use findings::{Topic, overview::disputed_primary};
 use serde_json::json;
 
-use super::{describe_left_behind, drain, left_behind};
+use super::{drain, left_behind};
 use crate::{
     CliCommand, FORMAT, Invocation,
     document::Document,
     response::ReadResponse,
+    status::print_findings,
     table::{self, EMPTY_CELL, columns, known},
 };
 
@@ -39,14 +40,13 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
     let (status, mut json): (FederationStatus, _) =
         client.get("/v1/federation/status", &[]).read_with_json("Error retrieving the status")?;
-    let left = promoted_primary(&status).map(|dc| (dc, left_behind(&mut client, dc)));
     // The status is printed even if the drains cannot be read, as during the loss of a datacenter.
     let drains = (!status.in_drain.is_empty()).then(|| drain::drains(&mut client));
 
     if call.wants_json()? {
-        match left {
-            Some((_, Ok(findings))) => json["LeftBehind"] = json!(findings),
-            Some((_, Err(error))) => writeln!(call.io.err, "{error}")?,
+        match promoted_primary(&status).map(|dc| left_behind(&mut client, dc)) {
+            Some(Ok(findings)) => json["LeftBehind"] = json!(findings),
+            Some(Err(error)) => writeln!(call.io.err, "{error}")?,
             None => {}
         }
         match drains {
@@ -69,24 +69,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if let Some(primary) = &status.primary {
         call.print(format!("\n{}", describe_primary(primary, &status.datacenter)))?;
     }
-    for failure in status.describe_failed_joins() {
-        call.print(format!("Warning: {}", escape(&failure)))?;
-    }
-    if let Some(warning) = warn_of_missing_primary(&status) {
-        call.print(warning)?;
-    }
-    if let Some(primary) = status.primary.as_ref().filter(|it| !it.disputed_by.is_empty()) {
-        call.print(format!(
-            "Warning: servers in {} name another primary datacenter, so configuration entries and global ACLs are not\n\
-             the same everywhere. Set the same primary_datacenter on all agents.",
-            primary.disputed_by.join(", ")
-        ))?;
-    }
-    if let Some((dc, findings)) = left {
-        let described = findings.map(|findings| describe_left_behind(&findings, dc));
-        if let Some(text) = described.unwrap_or_else(|error| Some(error.to_string())) {
-            call.print(text)?;
-        }
+    if let Some(text) = disputed_primary(&status) {
+        call.print(text)?;
     }
     if let Some((drains, _)) = drains.transpose()? {
         call.print(format!("\n{}", drain::describe_active(&drains)))?;
@@ -98,7 +82,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if !status.refused.is_empty() {
         call.show(Document::from("\nRefused:\n\n") + refused_servers(&status.refused))?;
     }
-    Ok(())
+    print_findings(call, &mut client, |finding| finding.topic == Topic::Federation)
 }
 
 fn datacenters(status: &FederationStatus) -> Document {
@@ -106,7 +90,7 @@ fn datacenters(status: &FederationStatus) -> Document {
         &status.datacenters,
         &[
             ("Datacenter", &|dc| dc.name.clone()),
-            ("Health", &|dc| dc.health.to_string()),
+            ("Health", &|dc| dc.effective_health().to_string()),
             ("For", &|dc| known(dc.held_seconds, duration)),
             ("RTT", &|dc| known(dc.rtt, millis)),
             ("Leader", &|dc| known(dc.leader.as_ref(), String::clone)),
@@ -130,13 +114,12 @@ fn sites(dc: &DatacenterStatus) -> Option<Document> {
             ("Can be lost", &|site| yes_no(site.can_be_lost)),
         ],
     );
-    let problem = dc.site_problem.as_ref().map(|problem| format!("\nWarning: {problem}"));
-    Some(Document::from(format!("Sites of {}:\n\n", dc.name)) + table + problem.unwrap_or_default())
+    Some(Document::from(format!("Sites of {}:\n\n", dc.name)) + table)
 }
 
 fn servers_up(dc: &DatacenterStatus) -> String {
-    let up = dc.servers.iter().filter(|server| server.path == "up");
-    format!("{}/{}", up.count(), dc.present_servers().count())
+    let (up, all) = dc.servers_up();
+    format!("{up}/{all}")
 }
 
 /// Describes the primary datacenter, and what it got from `home`, the datacenter that answered.
@@ -151,20 +134,6 @@ fn describe_primary(primary: &PrimaryDatacenter, home: &str) -> String {
         text.push_str(&format!("\nChanges that only {home} had, restored there: {restored}"));
     }
     text
-}
-
-/// Returns `None` while the primary datacenter is a member of the federation.
-pub(super) fn warn_of_missing_primary(status: &FederationStatus) -> Option<String> {
-    let primary = status.missing_primary()?;
-    let advice = match status.promotion_warning() {
-        Some(warning) => format!("{warning}\nOnly if {primary} is permanently lost"),
-        None => format!("Unless {primary} joins soon"),
-    };
-    Some(format!(
-        "Warning: the primary datacenter {primary} is not in the federation. Nobody can revoke a token, or change other\n\
-         ACLs and configuration entries. {advice}, run: causeway federation promote -force {}",
-        status.datacenter
-    ))
 }
 
 /// Returns the primary datacenter if it was promoted, and can be asked.

@@ -119,7 +119,7 @@ impl Snapshots {
         Ok(Answer::plain(go_json::to_string(&self.context.raft.view().load().authorship())))
     }
 
-    /// Returns the first part of a snapshot to index `index`.
+    /// Returns the first part of a snapshot to index `index`, which is 0 for a converted file.
     fn begin_save(
         &self,
         request: &RpcRequest,
@@ -129,7 +129,7 @@ impl Snapshots {
     ) -> Result<Answer, RetryReason> {
         let raft = &self.context.raft;
         let last_contact = raft.last_contact();
-        let part = self.save_part(self.saves.begin(source)?, 0)?;
+        let part = self.save_part(self.saves.begin(source, index > 0)?, 0)?;
         let answer = Answer::plain(SnapshotPart { conversion, ..part }.encode());
         let known_leader = Some(raft.leader().is_some());
         let consistency = request.consistency;
@@ -139,6 +139,10 @@ impl Snapshots {
 
     fn save_part(&self, id: u64, part: u32) -> Result<SnapshotPart, RpcError> {
         let (data, more) = self.saves.part(id, part)?;
+        if !more && self.saves.is_backup(id) {
+            // The backup does not wait for other datacenters.
+            tokio::spawn(self.context.clone().record_backup());
+        }
         let server = self.context.raft.id();
         Ok(SnapshotPart { server, id, more, data: data.into(), conversion: None })
     }

@@ -9,9 +9,15 @@
 //! each minute ──▶ compare the digest with the local servers, and with one server of each other datacenter
 //! ```
 //!
-//! The record has the latest [`ACTIONS_MAX`] actions, by the clocks of the servers that recorded them.
+//! The record has the latest [`ACTIONS_MAX`] actions, by the clocks of the servers that recorded them. It also has the last
+//! backup of each datacenter, which the timeline leaves out.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use api::rpc::{
     Answer, Consistency, Operation, RpcError, RpcRequest, acl::AclKind, operation::FederationScope,
@@ -26,7 +32,7 @@ use tokio::{
 use topology::{Datacenter, NodeName};
 use tracing::{info, warn};
 use wan_federation::health::timeline::{
-    EventSummary, TEXT_LEN_MAX, TimelineEvent, TimelineEventKind, TimelineNote,
+    EventFacts, EventSummary, TEXT_LEN_MAX, TimelineEvent, TimelineEventKind, TimelineNote,
 };
 
 use super::{Context, decode, forward::PEER_TIMEOUT, json};
@@ -81,7 +87,14 @@ impl ActionLog {
             let summary = summary.clone().map(|text| EventSummary { text, service: None });
             TimelineEvent { summary, ..event.clone() }
         };
-        self.actions.lock().await.values().map(event).collect()
+        self.actions.lock().await.values().filter(|it| !it.is_backup()).map(event).collect()
+    }
+
+    /// Returns when a snapshot of each datacenter was last saved, in milliseconds since 1970.
+    pub(crate) async fn backups(&self) -> BTreeMap<String, u64> {
+        let actions = self.actions.lock().await;
+        let backups = actions.values().filter(|action| action.is_backup());
+        backups.map(|backup| (backup.event.about.to_string(), backup.event.time_ms)).collect()
     }
 
     /// Adds and saves actions. Returns the digest of the record.
@@ -89,6 +102,12 @@ impl ActionLog {
         let mut actions = self.actions.lock().await;
         let before = digest(&actions);
         actions.extend(more.into_iter().map(Action::with_key));
+        let mut backed_up = BTreeSet::new();
+        let backups = actions.iter().rev().filter(|(_, action)| action.is_backup());
+        let replaced = backups.filter(|(_, backup)| !backed_up.insert(&backup.event.about));
+        for key in Vec::from_iter(replaced.map(|(key, _)| key.clone())) {
+            actions.remove(&key);
+        }
         while actions.len() > ACTIONS_MAX {
             actions.pop_first();
         }
@@ -105,6 +124,10 @@ impl ActionLog {
 }
 
 impl Action {
+    fn is_backup(&self) -> bool {
+        self.event.kind == TimelineEventKind::Backup.as_str()
+    }
+
     fn with_key(self) -> (ActionKey, Self) {
         let TimelineEvent { time_ms, datacenter, server, sequence, .. } = &self.event;
         ((*time_ms, datacenter.clone(), server.clone(), *sequence), self)
@@ -152,6 +175,24 @@ impl Context {
         let Ok(event) = federation.record(note).await else { return };
         let summary = event.summary.as_ref().map(|summary| summary.text.clone());
         self.spread_actions(vec![Action { event, summary }], FederationScope::Federation).await;
+    }
+
+    /// Records on all servers that can be reached that a snapshot of this datacenter was saved.
+    pub(crate) async fn record_backup(self: Arc<Self>) {
+        let Some(federation) = &self.federation else { return };
+        let event = TimelineEvent {
+            time_ms: self.unix_time_ms(),
+            datacenter: self.home.clone(),
+            server: federation.me().name.clone(),
+            sequence: 0,
+            about: self.home.clone(),
+            kind: TimelineEventKind::Backup.as_str().into(),
+            text: "snapshot saved".to_owned(),
+            facts: EventFacts::default(),
+            summary: None,
+        };
+        self.spread_actions(vec![Action { event, summary: None }], FederationScope::Federation)
+            .await;
     }
 
     /// Answers [`Operation::ExchangeActions`].

@@ -130,6 +130,7 @@ impl Claim {
             Op::FallbackServers | Op::FederationStatus | Op::FederationTimeline { .. } => Nothing,
             Op::FederationDiagnose { .. } | Op::FederationRemove { .. } => Nothing,
             Op::FederationPromote { .. } | Op::FederationStepDown { .. } => Nothing,
+            Op::StatusReport { .. } | Op::AskedLookups => Nothing,
             Op::PromotionCheck | Op::PrimaryHoldings { .. } => Nothing,
             Op::ExchangeActions { .. } | Op::ReportMergedTokens { .. } => Nothing,
             Op::FailoverExplain(_) | Op::FailoverReturn { .. } | Op::Readiness { .. } => Nothing,

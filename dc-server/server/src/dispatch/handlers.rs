@@ -9,6 +9,7 @@ use api::{
     },
 };
 use futures::{TryFutureExt, future::BoxFuture};
+use host::blocking::in_place;
 use raft::ReadConsistency;
 use topology::{Datacenter, Primary};
 
@@ -106,7 +107,11 @@ impl Dispatcher {
             Op::FallbackServers => Ready(fallback_servers(wan.as_ref())),
             Op::CoordinateDatacenters => Ready(coordinates::answer(home, wan.as_ref())),
             Op::FederationStatus => gather(Status),
-            Op::FederationTimeline { about, scope } => gather(Timeline(about.as_ref(), *scope)),
+            Op::FederationTimeline { about, scope, latest } => {
+                gather(Timeline { about: about.as_ref(), scope: *scope, latest: *latest })
+            }
+            Op::StatusReport { scope } => run(self.answer_report(request, token, *scope)),
+            Op::AskedLookups => Ready(in_place(|| json(&self.lookups.asked_lookups()))),
             Op::FederationDiagnose { addresses } => run(federation.diagnose(request, addresses)),
             Op::FederationRemove { dc, mode } => run(federation.remove(request, dc, *mode)),
             Op::RemoteUsage { scope } => run(failover.usage.answer_usage(request, *scope)),
@@ -150,7 +155,9 @@ impl Dispatcher {
             Op::PrimaryHoldings { primary } => run(left_behind::holdings(&self.context, primary)),
             Op::FailoverExplain(explain) => Read(StateRead::Explain(explain)),
             Op::FailoverReturn { service } => run(failover.returns.permit_return(request, service)),
-            Op::Readiness { dc } => run(failover.readiness.answer(request, dc.as_ref(), token)),
+            Op::Readiness { dc, findings } => {
+                run(failover.readiness.answer(request, dc.as_ref(), *findings, token))
+            }
             Op::HeldLocks { sessions_and_keys: pairs } => Ready(failover.usage.held_locks(pairs)?),
             Op::Drain(drain) => run(failover.drains.change_drain(request, drain, token)),
             Op::ReportCallers(report) => Ready(failover.usage.record_callers(report)),

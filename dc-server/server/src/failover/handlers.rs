@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use lan_agent::path_checks::prober::PathProber;
-use parking_lot::Mutex;
 
 use super::{
     Failover,
@@ -60,7 +59,7 @@ impl FailoverHandlers {
             failover: failover.clone(),
             usage: usage.clone(),
             forecasts: forecasts.clone(),
-            cached: Mutex::default(),
+            cached: Default::default(),
         });
         let drains = Arc::new(DrainRequests {
             context: context.clone(),

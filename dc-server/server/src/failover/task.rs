@@ -188,6 +188,9 @@ impl FailoverRecorder {
         let view = self.failover.view();
         let mut changed = self.counts.update(&view, self.failover.start.elapsed()).await;
         let observed_at = self.failover.start.elapsed();
+        for service in changed.iter().filter(|service| !self.counts.counts.contains(service)) {
+            self.failover.asked.record_end(service);
+        }
 
         let state = view.rules();
         if state.failovers().changed_since(&self.failovers).next().is_some() {

@@ -5,6 +5,7 @@
 //! tables are bounded, and the newest entry always has room. If a dropped entry could have been a finding, the report says
 //! so until that entry would have expired.
 
+pub(crate) mod asked;
 mod remote_uses;
 pub mod requests;
 pub mod store;
@@ -172,8 +173,7 @@ impl Usage {
             self.forget_deleted(dc, operation);
         }
         // Tokens without permission get empty lists. They must not change the readiness.
-        let is_empty =
-            answer.outcome != AnswerOutcome::Found || matches!(&*answer.body, b"[]" | b"\x90");
+        let is_empty = answer.outcome != AnswerOutcome::Found || is_empty(answer);
         if is_empty && !matches!(operation, Operation::Read(RecordRead::KvGet { .. })) {
             return;
         }
@@ -379,6 +379,11 @@ impl UsageReport {
             *known = age.min(*known);
         }
     }
+}
+
+/// Returns whether the body is an empty list, in JSON or MessagePack.
+fn is_empty(answer: &Answer) -> bool {
+    matches!(&*answer.body, b"[]" | b"\x90")
 }
 
 impl UseKind {

@@ -10,7 +10,10 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use answers::status::FailingAgents;
+use answers::{
+    status::{FailingAgents, FederationStatus},
+    timeline::TimelineSource,
+};
 use api::{
     acl::{Authorizer, Resource},
     rpc::{
@@ -56,8 +59,13 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy)]
 pub(crate) enum FederationRead<'a> {
     Status,
-    /// About one datacenter, or all.
-    Timeline(Option<&'a Datacenter>, FederationScope),
+    Timeline {
+        /// `None` for all datacenters.
+        about: Option<&'a Datacenter>,
+        scope: FederationScope,
+        /// The maximum number of events of each server.
+        latest: Option<usize>,
+    },
 }
 
 pub(crate) struct FederationRequests {
@@ -134,8 +142,8 @@ impl FederationRequests {
     ) -> Result<Answer, RpcError> {
         let read = async |request: &RpcRequest| match wanted {
             FederationRead::Status => self.federation_status(request).await,
-            FederationRead::Timeline(about, scope) => {
-                self.federation_timeline(request, about, scope).await
+            FederationRead::Timeline { about, scope, latest } => {
+                self.federation_timeline(request, about, scope, latest).await
             }
         };
         match self
@@ -160,6 +168,16 @@ impl FederationRequests {
             // After the timeout, the current state is returned.
             let _ = timeout_at(until, changed).await;
         }
+        let (index, status) = self.current_status(request).await?;
+        self.context.federation_answer(index, &status)
+    }
+
+    /// Returns the state of all datacenters, after its index.
+    pub(crate) async fn current_status(
+        &self,
+        request: &RpcRequest,
+    ) -> Result<(u64, FederationStatus), RpcError> {
+        let federation = self.context.require_federation()?;
         let report =
             federation.report().await.map_err(|error| RpcError::Failed(error.to_string()))?;
         let state = self.context.raft.view().load();
@@ -194,7 +212,19 @@ impl FederationRequests {
                 dc.sync_failures = self.sync_failures(request, &name);
             }
         }
-        self.context.federation_answer(report.index, &status)
+        Ok((report.index, status))
+    }
+
+    /// Returns what only this server knows about itself. `me` is its profile in the WAN pool.
+    pub(crate) fn describe_server(&self, me: &MemberProfile, token: &Authorizer) -> TimelineSource {
+        TimelineSource {
+            datacenter: me.dc.to_string(),
+            server: me.name.to_string(),
+            sequence: 0,
+            raft_failure: self.context.raft.failure(),
+            disk_full: self.context.raft.is_disk_full(),
+            warnings: self.warnings.collect(&self.context, me, token),
+        }
     }
 
     /// Returns the agents of a datacenter that cannot write to their servers. Nothing is known about a lost datacenter.
@@ -238,15 +268,19 @@ impl FederationRequests {
         request: &RpcRequest,
         about: Option<&Datacenter>,
         scope: FederationScope,
+        latest: Option<usize>,
     ) -> Result<Answer, RpcError> {
         let federation = self.context.require_federation()?;
         let waits = self.context.wait_deadline(request);
         loop {
-            let mut timeline =
-                MergedTimeline::merge(self.gather(federation, request, scope).await?, about);
+            let mut timeline = MergedTimeline::merge(
+                self.gather(federation, request, scope, latest).await?,
+                about,
+            );
             if scope == FederationScope::Federation {
                 let mut actions = self.context.actions.events().await;
                 actions.retain(|action| about.is_none_or(|about| *about == action.about));
+                keep_latest(&mut actions, latest);
                 hide_in_events(
                     &mut actions,
                     &*self.context.authorize(request, &self.context.home)?,
@@ -268,25 +302,26 @@ impl FederationRequests {
         federation: &Federation,
         request: &RpcRequest,
         scope: FederationScope,
+        latest: Option<usize>,
     ) -> Result<Vec<MergedTimeline>, RpcError> {
         let mut events =
             federation.events().await.map_err(|error| RpcError::Failed(error.to_string()))?;
         let token = self.context.authorize(request, &self.context.home)?;
         hide_in_events(&mut events, &token);
-        let warnings = self.warnings.collect(&self.context, federation.me(), &token);
+        keep_latest(&mut events, latest);
         let local =
-            MergedTimeline::from_server(federation.me(), events, &self.context.raft, warnings);
+            MergedTimeline::from_server(self.describe_server(federation.me(), &token), events);
         let peers = async {
             match scope {
                 FederationScope::Federation | FederationScope::Datacenter => {
-                    self.ask_peers(federation.me(), request).await
+                    self.ask_peers(federation.me(), request, latest).await
                 }
                 FederationScope::Server => Vec::new(),
             }
         };
         let others = async {
             match scope {
-                FederationScope::Federation => self.ask_remote_datacenters(request).await,
+                FederationScope::Federation => self.ask_remote_datacenters(request, latest).await,
                 FederationScope::Datacenter | FederationScope::Server => Vec::new(),
             }
         };
@@ -296,18 +331,27 @@ impl FederationRequests {
         Ok(all)
     }
 
-    async fn ask_peers(&self, me: &MemberProfile, request: &RpcRequest) -> Vec<MergedTimeline> {
+    async fn ask_peers(
+        &self,
+        me: &MemberProfile,
+        request: &RpcRequest,
+        latest: Option<usize>,
+    ) -> Vec<MergedTimeline> {
         let deadline = request.deadline.min(Instant::now() + PEER_TIMEOUT);
-        let request = timeline_request(request, None, FederationScope::Server, deadline);
+        let request = timeline_request(request, None, FederationScope::Server, latest, deadline);
         let answers = self.context.ask_local_servers(&request).await.into_iter();
         answers.map(|(name, answer)| decode_timeline(answer, &me.dc, Some(&name))).collect()
     }
 
     /// Requests the events of all other datacenters, from one server each.
-    async fn ask_remote_datacenters(&self, request: &RpcRequest) -> Vec<MergedTimeline> {
+    async fn ask_remote_datacenters(
+        &self,
+        request: &RpcRequest,
+        latest: Option<usize>,
+    ) -> Vec<MergedTimeline> {
         let deadline = request.deadline.min(Instant::now() + GATHER_TIMEOUT);
         let request = |dc: &Datacenter| {
-            timeline_request(request, Some(dc), FederationScope::Datacenter, deadline)
+            timeline_request(request, Some(dc), FederationScope::Datacenter, latest, deadline)
         };
         let answers =
             self.context.ask_datacenters(&self.context.remote_datacenters(), request).await;
@@ -319,6 +363,7 @@ fn timeline_request(
     request: &RpcRequest,
     dc: Option<&Datacenter>,
     scope: FederationScope,
+    latest: Option<usize>,
     deadline: Instant,
 ) -> RpcRequest {
     RpcRequest {
@@ -326,7 +371,7 @@ fn timeline_request(
         consistency: Consistency::Stale,
         blocking: None,
         deadline,
-        operation: Operation::FederationTimeline { about: None, scope },
+        operation: Operation::FederationTimeline { about: None, scope, latest },
         ..request.clone()
     }
 }
@@ -364,6 +409,10 @@ pub(crate) fn fallback_servers(federation: Option<&Federation>) -> Answer {
     Answer::plain(fallback::encode(&all.collect::<Vec<_>>()))
 }
 
+fn keep_latest(events: &mut Vec<TimelineEvent>, latest: Option<usize>) {
+    events.drain(..latest.map_or(0, |latest| events.len().saturating_sub(latest)));
+}
+
 fn hide_in_events(events: &mut [TimelineEvent], authorizer: &Authorizer) {
     for event in events {
         let Some(summary) = event.summary.take() else { continue };
@@ -373,6 +422,7 @@ fn hide_in_events(events: &mut [TimelineEvent], authorizer: &Authorizer) {
         };
         if !is_visible {
             event.text = format!("{} {HIDDEN}", summary.text);
+            event.facts.title = summary.text;
         }
     }
 }

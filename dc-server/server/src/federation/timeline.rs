@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use answers::timeline::{MissingSource, ServerWarning, Timeline, TimelineSource};
-use raft::Raft;
+use answers::timeline::{MissingSource, Timeline, TimelineSource};
 use serde::{Deserialize, Serialize};
-use topology::{Datacenter, MemberProfile, NodeName};
+use topology::{Datacenter, NodeName};
 use wan_federation::health::timeline::{TimelineEvent, merge};
 
 /// Maximum number of events in an answer, the latest ones: full timelines of four servers, about 2
@@ -18,20 +17,8 @@ pub const EVENTS_MAX: usize = 4096;
 pub struct MergedTimeline(Timeline<TimelineEvent>);
 
 impl MergedTimeline {
-    pub fn from_server(
-        me: &MemberProfile,
-        events: Vec<TimelineEvent>,
-        raft: &Raft,
-        warnings: Vec<ServerWarning>,
-    ) -> Self {
-        let source = TimelineSource {
-            datacenter: me.dc.to_string(),
-            server: me.name.to_string(),
-            sequence: events.last().map_or(0, |event| event.sequence),
-            raft_failure: raft.failure(),
-            disk_full: raft.is_disk_full(),
-            warnings,
-        };
+    pub fn from_server(mut source: TimelineSource, events: Vec<TimelineEvent>) -> Self {
+        source.sequence = events.last().map_or(0, |event| event.sequence);
         Self(Timeline { events, servers: vec![source], unreachable: Vec::new() })
     }
 

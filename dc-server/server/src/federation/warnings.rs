@@ -1,6 +1,4 @@
 //! What needs a repair, and only this server knows: its certificate, its disk, its settings, and what it sees as the leader.
-//!
-//! The warnings travel with the timeline, which `causeway status` collects from every server anyway.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -21,6 +19,7 @@ use state::{
     record_table::RecordKey,
 };
 use time::OffsetDateTime;
+use tokio::time::Instant;
 use topology::{MemberProfile, NodeName, NodeRole, PoolMember};
 
 use super::mirror::MIRRORS_TAG;
@@ -35,6 +34,11 @@ const REJECTION_TIME: Duration = Duration::from_secs(90);
 
 /// A disk is low with less than this number of free bytes, if that is also less than a tenth of its size.
 const DISK_FREE_MIN: u64 = 1 << 30;
+
+/// Elections are frequent if all that a server remembers were within this time.
+const ELECTIONS_TIME: Duration = Duration::from_secs(10 * 60);
+
+const FULL_PERCENT: usize = 90;
 
 /// The most tokens or agents that a warning names.
 const NAMES_MAX: usize = 10;
@@ -87,9 +91,16 @@ impl WarningSources {
             warn(WarningKind::NoMirrors, "federation.mirrors is false".to_owned());
         }
 
+        if let Some(text) = describe_elections(&context.raft.leadership().borrow().elections) {
+            warn(WarningKind::FrequentElections, text);
+        }
+
         // All servers have the same state, so one report is enough.
         if context.raft.is_leader() {
             let state = context.raft.view().load();
+            for (table, percent) in state.table_use().filter(|(_, it)| *it >= FULL_PERCENT) {
+                warn(WarningKind::TableFull, format!("{table} use {percent} % of their limit"));
+            }
             let members = context.pool.members();
             match state.rebuild() {
                 Some(rebuild) if rebuild.awaits_restore => {
@@ -186,6 +197,14 @@ fn describe_expiry(certificate: &ChainCertificate, now: OffsetDateTime) -> Optio
     certificate
         .expires_soon(now)
         .then(|| format!("{certificate} {verb} on {} at {hour:02}:{minute:02} UTC", end.date()))
+}
+
+fn describe_elections(elections: &[Option<Instant>]) -> Option<String> {
+    let minutes = ELECTIONS_TIME.as_secs() / 60;
+    let are_recent = elections.iter().all(|at| at.is_some_and(|at| at.elapsed() < ELECTIONS_TIME));
+    are_recent.then(|| {
+        format!("at least {} leaders were elected in the last {minutes} minutes", elections.len())
+    })
 }
 
 fn describe_disk(free_bytes: u64, size_bytes: u64) -> Option<String> {

@@ -3,6 +3,7 @@
 use answers::mesh::{CaStatus, Intermediate, Root};
 use api::acl_record::Timestamp;
 use axum::http::StatusCode;
+use findings::wording::name_or_count;
 use futures::future::join_all;
 use maud::{Markup, html};
 use time::{OffsetDateTime, macros::format_description};
@@ -13,7 +14,6 @@ use crate::{
     document::{Context, Page, table},
     health::badge,
     links::Url,
-    wording::name_or_count,
 };
 
 /// What a datacenter has answered.

@@ -3,10 +3,6 @@
 use serde_json::{Value, json};
 
 use super::{FakeApi, MARKUP, get, hostile_api};
-use crate::{
-    api::Api,
-    summary::{self, State, Summary},
-};
 
 /// Three datacenters whose servers all run. `caller` has the fields of the lookups of `web` from dc1 that
 /// differ from the normal state.
@@ -126,8 +122,8 @@ async fn errors_are_shown_although_no_lookups_move() {
 
 #[tokio::test]
 async fn missing_facts_are_not_reported_as_health() {
-    let mut api = federation("healthy", &json!({}));
-    api.answers.remove("/v1/federation/failover");
+    let unknown = json!({ "Unknown": [{ "Datacenter": "dc2", "Reason": MARKUP }] });
+    let api = federation("healthy", &json!({})).with("/v1/federation/failover", unknown);
     check(&api, "/ui/", &["partly known</h1>"], &["answers its own callers"]).await;
 }
 
@@ -190,12 +186,8 @@ async fn shared_advice_describes_a_limited_number_of_services_separately() {
         service
     });
     let api = api.with("/v1/federation/failover", json!({ "Services": services }));
-    let texts = [
-        "50 %</b> of the lookups of b",
-        "/b#instances",
-        "From dc1: Waits for b.",
-        "2 more services",
-    ];
+    let texts =
+        ["50 % of the lookups of b", "/b#instances", "From dc1: Waits for b.", "2 more services"];
     check(&api, "/ui/", &texts, &["/d#instances"]).await;
 }
 
@@ -213,20 +205,9 @@ async fn a_stuck_drain_says_how_to_complete_it_until_the_datacenter_is_lost() {
 /// Each event is about dc2, and has the second, the reporting datacenter, the kind and the text.
 fn with_events(events: &[(i64, &str, &str, &str)]) -> FakeApi {
     let events = events.iter().map(|(second, dc, kind, text)| {
-        json!({ "TimeMs": second * 1000, "Datacenter": dc, "Server": "a1", "About": "dc2", "Kind": kind, "Text": text })
+        json!({ "TimeMs": second * 1000, "Datacenter": dc, "Server": "a1", "About": "dc2", "Kind": kind, "Text": text, "MovedFrom": [] })
     });
     hostile_api().with("/v1/federation/timeline", json!({ "Events": Value::from_iter(events) }))
-}
-
-#[tokio::test]
-async fn a_restart_does_not_change_the_time_of_a_loss() {
-    let api = with_events(&[
-        (1, "dc3", "verdict", "healthy -> lost"),
-        (2, "dc3", "recovery", "lost -> healthy after 1.0s"),
-        (30, "dc3", "verdict", "healthy -> lost"),
-        (600, "dc1", "verdict", "unseen -> lost"),
-    ]);
-    check(&api, "/ui/", &["ago (1970-01-01 00:00:30 UTC)"], &[]).await;
 }
 
 #[tokio::test]
@@ -235,7 +216,7 @@ async fn a_failover_is_headed_by_its_start() {
         (10, "dc2", "effect", "lookups of web have moved"),
         (50, "dc2", "effect", "lookups of web are back"),
     ]);
-    let heading = "00:00:10</span> dc2: lookups of web have moved; latest event at 00:00:50";
+    let heading = "00:00:10</span> dc2: lookups of web have moved; since 00:00:50";
     check(&api, "/ui/", &[heading], &[]).await;
 }
 
@@ -244,50 +225,10 @@ async fn an_empty_timeline_says_what_it_leaves_out() {
     check(&with_events(&[]), "/ui/", &["fails without a failover policy"], &[]).await;
 }
 
-async fn summarize(api: &FakeApi) -> Summary {
-    summary::read(&Api::new(api.handle(), "token".to_owned())).await.unwrap()
-}
-
-#[tokio::test]
-async fn the_summary_has_the_advice_of_the_page() {
-    let summary = summarize(&federation("lost", &json!({}))).await;
-    assert_eq!((summary.state, summary.headline.as_str()), (State::Critical, "dc2 is lost"));
-    assert!(summary.problems[0].traffic[1].contains("callers inside dc2"), "{summary:?}");
-    let action = summary.problems[0].action.join(" ");
-    assert!(action.ends_with("run `causeway federation remove dc2`."), "{action}");
-
-    let summary = summarize(&federation("healthy", &divided("too-few-healthy"))).await;
-    let problem = &summary.problems[0];
-    assert_eq!(summary.state, State::Warning);
-    assert_eq!(
-        problem.traffic,
-        ["Lookups of web from dc1 go to dc1 75 % (2 instances), dc2 25 % (2 instances)."]
-    );
-    assert!(problem.action[1].contains("`causeway failover explain -service=web`"), "{problem:?}");
-}
-
-#[tokio::test]
-async fn an_incomplete_summary_is_not_healthy() {
-    let mut api = federation("healthy", &json!({}));
-    assert_eq!(summarize(&api).await.state, State::Healthy);
-    assert_eq!(
-        summarize(&FakeApi { is_filtered: true, ..api.clone() }).await.state,
-        State::Unknown
-    );
-
-    api.answers.remove("/v1/federation/failover");
-    let summary = summarize(&api).await;
-    assert_eq!(
-        (summary.state, summary.missing[0].subject.as_str()),
-        (State::Unknown, "where lookups go")
-    );
-}
-
 #[tokio::test]
 async fn the_first_screen_of_a_healthy_federation_says_that_it_is_not_ready() {
     let api = federation("healthy", &json!({}));
     check(&api, "/ui/", &["are healthy</h1>", "not ready to lose dc2"], &[]).await;
-    assert!(summarize(&api).await.facts[3].text.contains("not ready to lose dc2"));
 }
 
 #[tokio::test]
@@ -317,101 +258,6 @@ async fn the_age_of_a_current_mirror_does_not_count_up() {
     check(&api, "/ui/", &["1 s</data>"], &[]).await;
 }
 
-/// A datacenter has `alive` servers, and the status lists a further one as `left`. `check` is the status of that
-/// server in the catalog, if it is still registered.
-fn with_left_server(position: usize, alive: usize, check: Option<&str>) -> FakeApi {
-    let mut api = federation("healthy", &json!({}));
-    let dc = format!("dc{}", position + 1);
-    let running = (0..alive)
-        .map(|number| json!({ "Name": format!("a{number}"), "Status": "alive", "Path": "up" }));
-    let left = json!({ "Name": "s3", "Status": "left", "Path": "down" });
-    let status = api.answers.get_mut("/v1/federation/status").unwrap();
-    status["Datacenters"][position]["Servers"] = Value::from_iter(running.chain([left]));
-
-    let entry = check.map(|check| {
-        json!({ "Node": { "Node": "s3", "Datacenter": dc }, "Checks": [{ "CheckID": "serfHealth", "Status": check }] })
-    });
-    api.with("/v1/health/service/consul", Value::from_iter(entry))
-}
-
-#[tokio::test]
-async fn a_failed_server_is_a_problem_after_autopilot_has_removed_it() {
-    for (position, dc) in ["dc1", "dc2"].into_iter().enumerate() {
-        let summary = summarize(&with_left_server(position, 2, Some("critical"))).await;
-        assert_eq!(summary.state, State::Warning);
-        assert_eq!(summary.headline, format!("1 of 3 servers of {dc} is down"));
-        let problem = &summary.problems[0];
-        let risk = format!("Nobody yet, but one more server failure stops writes in {dc}.");
-        assert_eq!(problem.affected, [risk]);
-        assert!(problem.action[1].contains("`causeway force-leave s3`"), "{problem:?}");
-        assert_eq!(summary.problems.len(), 1);
-    }
-
-    let api = with_left_server(0, 4, Some("critical"));
-    check(&api, "/ui/", &["1 of 5 servers of dc1 is down</h1>"], &["stops writes"]).await;
-}
-
-#[tokio::test]
-async fn a_server_that_has_left_is_no_problem() {
-    for check in [None, Some("passing")] {
-        assert_eq!(summarize(&with_left_server(0, 3, check)).await.state, State::Healthy);
-    }
-}
-
-#[tokio::test]
-async fn a_partial_datacenter_without_failed_servers_is_recovering_or_has_a_failed_path() {
-    let mut api = federation("partial", &json!({}));
-    assert_eq!(summarize(&api).await.headline, "dc2 is recovering from a server failure");
-
-    let status = api.answers.get_mut("/v1/federation/status").unwrap();
-    status["Datacenters"][1]["Servers"][0]["WatchedBy"] = json!([{ "Path": "down" }]);
-    assert_eq!(
-        summarize(&api).await.headline,
-        "Some servers of dc1 cannot reach all servers of dc2"
-    );
-}
-
-#[tokio::test]
-async fn a_rejected_certificate_comes_before_the_unconfirmed_instances_that_it_causes() {
-    let unconfirmed =
-        json!([{ "Datacenter": "dc2", "Instances": 1, "LastResort": true, "Text": "x" }]);
-    let caller = json!({ "Outcome": "nowhere", "Now": [], "Unconfirmed": unconfirmed });
-    let mut api = federation("one-way", &caller);
-    let status = api.answers.get_mut("/v1/federation/status").unwrap();
-    status["Datacenters"][1]["Evidence"] =
-        json!("dc2-a (rejected the certificate of 10.2.0.1:8302)");
-
-    let summary = summarize(&api).await;
-    let [cause, effect] = &summary.problems[..] else { panic!("{summary:?}") };
-    assert_eq!(cause.title, "dc1 cannot reach dc2: a certificate is rejected");
-    assert!(cause.action[0].contains("`causeway federation diagnose`"), "{cause:?}");
-    assert!(effect.affected[0].contains("last known addresses in dc2"), "{effect:?}");
-    assert_eq!(effect.traffic, ["Lookups of web from dc1 go to unconfirmed instances in dc2."]);
-}
-
-fn waiting(pending_return: Value) -> FakeApi {
-    let mut caller = divided("waiting");
-    caller["PendingReturn"] = pending_return;
-    federation("healthy", &caller)
-}
-
-#[tokio::test]
-async fn a_manual_return_is_a_warning_with_a_complete_command() {
-    let api = waiting(json!({ "NeedsOperator": true }));
-    let summary = summarize(&api).await;
-    assert_eq!(summary.state, State::Warning);
-    assert!(summary.headline.contains("wait for an operator"), "{summary:?}");
-    assert_eq!(summary.problems[0].action[1], "Run `causeway failover return -all web`.");
-}
-
-#[tokio::test]
-async fn the_hold_down_time_needs_no_command() {
-    let api = waiting(json!({ "Text": "lookups move back after the hold-down time" }));
-    let summary = summarize(&api).await;
-    assert_eq!(summary.state, State::Planned);
-    assert_eq!(summary.problems[0].action[0], "Wait, unless the details below ask for an action.");
-}
-
 #[tokio::test]
 async fn a_single_further_line_is_shown_instead_of_counted() {
     let api = federation("healthy", &divided("too-few-healthy"));
@@ -421,32 +267,7 @@ async fn a_single_further_line_is_shown_instead_of_counted() {
         service
     });
     let api = api.with("/v1/federation/failover", json!({ "Services": services }));
-    check(&api, "/ui/", &["Lookups of <b>d</b>", "/d#instances"], &["and 1 more"]).await;
-}
-
-#[tokio::test]
-async fn two_remaining_voters_are_a_warning() {
-    for (position, dc) in ["dc1", "dc2"].into_iter().enumerate() {
-        let summary = summarize(&with_left_server(position, 2, None)).await;
-        assert_eq!(summary.state, State::Warning);
-        assert_eq!(summary.headline, format!("{dc} cannot tolerate a server failure"));
-    }
-}
-
-#[tokio::test]
-async fn a_read_replica_is_no_third_voter() {
-    let replica = json!({ "Node": { "Node": "a2", "Datacenter": "dc1" }, "Service": { "Meta": { "non_voter": "true" } } });
-    let api = with_left_server(0, 3, None).with("/v1/health/service/consul", json!([replica]));
-    assert_eq!(summarize(&api).await.headline, "dc1 cannot tolerate a server failure");
-}
-
-#[tokio::test]
-async fn the_evidence_for_a_failed_local_server_names_that_server() {
-    let mut api = with_left_server(0, 3, None);
-    let status = api.answers.get_mut("/v1/federation/status").unwrap();
-    status["Datacenters"][0]["Servers"][2]["Path"] = json!("down");
-    let summary = summarize(&api).await;
-    assert_eq!(summary.problems[0].evidence, ["Gossip reports these servers as failed: a2."]);
+    check(&api, "/ui/", &["Lookups of d from", "/d#instances"], &["and 1 more"]).await;
 }
 
 #[tokio::test]
@@ -472,15 +293,6 @@ async fn a_failover_to_a_smaller_standby_names_its_capacity() {
     };
     check(&with_standby(1), "/ui/", &["20 % of the normal capacity of dc1"], &[]).await;
     check(&with_standby(5), "/ui/", &[], &["normal capacity"]).await;
-}
-
-#[tokio::test]
-async fn lookups_that_stay_to_avoid_an_overload_are_a_warning() {
-    let overload = json!({ "Datacenter": "dc2", "Avoided": true, "Text": "lookups stay" });
-    let caller = json!({ "Reason": "would-overload", "Overload": overload });
-    let summary = summarize(&federation("healthy", &caller)).await;
-    assert_eq!(summary.state, State::Warning);
-    assert_eq!(summary.headline, "A failover of the service web would overload dc2");
 }
 
 #[tokio::test]
@@ -513,76 +325,6 @@ async fn a_failed_join_is_named_until_the_server_has_found_the_federation() {
     check(&api("dc3", 3), "/ui/", &["are healthy</h1>"], &[cause]).await;
 }
 
-/// The lookups of `web` stay in dc1, where nine of ten instances are missing for this cause.
-fn shortage(cause: &str) -> Value {
-    let checks = json!([{ "Node": "n9", "Check": "alive" }]);
-    json!([{ "Datacenter": "dc1", "Service": "web", "Passing": 1, "Unhealthy": 9, "Missing": 9, "Cause": cause, "Checks": checks }])
-}
-
-#[tokio::test]
-async fn failed_instances_are_named_although_no_lookups_move() {
-    let caller = json!({ "Shortages": shortage("failure") });
-    let summary = summarize(&federation("healthy", &caller)).await;
-    assert_eq!(summary.headline, "Instances of the service web in dc1 have failed");
-    assert_eq!(summary.problems[0].services, ["web"]);
-    assert_eq!(
-        summary.problems[0].evidence,
-        ["web lacks 9 of 10 instances in dc1. Checks that do not pass include alive on n9."]
-    );
-}
-
-#[tokio::test]
-async fn only_a_shortage_that_needs_a_repair_is_a_warning() {
-    for (cause, staying, moved) in [
-        ("policy", State::Healthy, State::Healthy),
-        ("deployment", State::Healthy, State::Planned),
-        ("restart", State::Planned, State::Planned),
-        ("failure", State::Warning, State::Warning),
-        ("of-a-later-version", State::Warning, State::Warning),
-    ] {
-        for (mut caller, state) in [(json!({}), staying), (divided("too-few-healthy"), moved)] {
-            caller["Shortages"] = shortage(cause);
-            assert_eq!(summarize(&federation("healthy", &caller)).await.state, state, "{cause}");
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_return_that_waits_for_instances_is_not_planned() {
-    let api = waiting(json!({ "Incomplete": ["dc1"] }));
-    assert_eq!(summarize(&api).await.state, State::Warning);
-}
-
-#[tokio::test]
-async fn reasons_without_details_and_unknown_values_are_not_ok() {
-    let reasons = [
-        "no-policy",
-        "no-substitute",
-        "would-overload",
-        "no-mirror",
-        "unconfirmed",
-        "path-fails",
-        "new",
-    ];
-    let callers = reasons.map(|reason| json!({ "Reason": reason }));
-    for caller in callers.iter().chain([&divided("new"), &json!({ "Outcome": "new" })]) {
-        let state = summarize(&federation("healthy", caller)).await.state;
-        assert!([State::Warning, State::Critical].contains(&state), "{caller}");
-    }
-
-    let drains = json!([{ "Datacenter": "dc2", "State": "new" }]);
-    let api = federation("healthy", &json!({})).with("/v1/federation/drain", drains);
-    assert_eq!(summarize(&api).await.state, State::Warning);
-}
-
-#[tokio::test]
-async fn unconfirmed_instances_are_a_warning_unless_their_confirmation_is_expected() {
-    for (expected, state) in [(true, State::Planned), (false, State::Warning)] {
-        let caller = json!({ "Unconfirmed": [{ "Datacenter": "dc1", "Expected": expected }] });
-        assert_eq!(summarize(&federation("healthy", &caller)).await.state, state);
-    }
-}
-
 fn with_warning(kind: &str, caller: &Value) -> FakeApi {
     let server = json!({ "Datacenter": "dc1", "Server": "dc1-a", "Warnings": [{ "Kind": kind, "Text": MARKUP }] });
     federation("healthy", caller).with("/v1/federation/timeline", json!({ "Servers": [server] }))
@@ -596,6 +338,8 @@ async fn every_warning_of_a_server_is_shown() {
         ("disk-low", "almost full</h1>"),
         ("stalled-server", "makes no progress</h1>"),
         ("replication-fails", "from the primary datacenter</h1>"),
+        ("frequent-elections", "changes often</h1>"),
+        ("table-full", "almost full</h1>"),
         ("no-mirrors", "cannot fail over</h1>"),
         ("of-a-later-version", "report a problem</h1>"),
     ] {
@@ -605,43 +349,9 @@ async fn every_warning_of_a_server_is_shown() {
 }
 
 #[tokio::test]
-async fn mirrors_are_not_needed_without_a_failover_policy() {
-    assert_eq!(summarize(&with_warning("no-mirrors", &json!({}))).await.state, State::Healthy);
-}
-
-#[tokio::test]
-async fn a_silent_server_is_not_reported_as_healthy() {
-    for (server, state) in [("dc2-a", State::Unknown), ("gone", State::Healthy)] {
-        let timeline = json!({ "Unreachable": [{ "Datacenter": "dc2", "Server": server }] });
-        let api = federation("healthy", &json!({})).with("/v1/federation/timeline", timeline);
-        assert_eq!(summarize(&api).await.state, state);
-    }
-}
-
-#[tokio::test]
-async fn servers_that_were_replaced_under_other_names_are_no_problem() {
-    for (joins, failures, state) in [
-        (&[1, 2, 11][..], &[10][..], State::Healthy),
-        (&[1, 2, 9], &[10], State::Healthy),
-        (&[11, 21, 31], &[10, 20, 30], State::Healthy),
-        (&[1, 2, 3], &[10, 20], State::Warning),
-        (&[1, 2, 3, 11], &[10], State::Warning),
-    ] {
-        let present = joins.iter().enumerate().map(|(number, index)| {
-            json!({ "Node": { "Node": format!("a{number}"), "Datacenter": "dc1" }, "Service": { "CreateIndex": index } })
-        });
-        let failed = failures.iter().map(|index| {
-            let check = json!({ "CheckID": "serfHealth", "Status": "critical", "ModifyIndex": index });
-            json!({ "Node": { "Node": format!("old{index}"), "Datacenter": "dc1" }, "Checks": [check] })
-        });
-        let servers = Value::from_iter(present.chain(failed));
-        let api = with_left_server(0, joins.len(), None).with("/v1/health/service/consul", servers);
-        assert_eq!(summarize(&api).await.state, state, "{joins:?} {failures:?}");
-    }
-}
-
-#[tokio::test]
-async fn the_summary_of_a_loss_omits_the_witnesses() {
-    let summary = summarize(&federation("lost", &json!({}))).await;
-    assert_eq!(summary.problems[0].evidence.len(), 1, "{summary:?}");
+async fn the_map_does_not_blame_a_healthy_datacenter_for_a_service_of_a_lost_one() {
+    let unconfirmed = json!([{ "Datacenter": "dc2", "Instances": 1, "LastResort": true }]);
+    let caller = json!({ "Outcome": "nowhere", "Now": [], "Unconfirmed": unconfirmed });
+    let texts = ["web is down</h1>", "callers affected</text>", "dc2 is lost"];
+    check(&federation("lost", &caller), "/ui/", &texts, &["web down</text>"]).await;
 }

@@ -13,9 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use answers::{status::Health, timeline::TimelineEvent};
-
-use super::format_clock;
-use crate::wording::name_or_count;
+use findings::wording::{format_clock, name_or_count};
 
 /// Time within which all servers report the same event.
 const SPREAD_MAX_MS: u64 = 5_000;
@@ -28,9 +26,6 @@ const DRAIN_PAUSE_MS: u64 = 3_600_000;
 
 /// The states that name an incident in preference to others, the worst first.
 const WORST_STATES: [Health; 3] = [Health::Lost, Health::OneWay, Health::Leaderless];
-
-/// How effects begin that are about the requests between servers, and not about services.
-const LINK_EFFECTS: [&str; 2] = ["requests ", "the circuit breaker "];
 
 #[derive(Debug)]
 pub(super) struct Incident<'a> {
@@ -87,9 +82,7 @@ impl Topic {
         match &*event.kind {
             "verdict" if event.alarm().is_some() => Topic::Health,
             "verdict" | "recovery" | "observation" | "member" => Topic::Servers,
-            "effect" if LINK_EFFECTS.iter().any(|start| event.text.starts_with(start)) => {
-                Topic::Servers
-            }
+            "effect" if event.moved_from.is_none() => Topic::Servers,
             "effect" => Topic::Routing,
             "drain" => Topic::Drain,
             _ => Topic::Administration,
@@ -116,7 +109,7 @@ impl<'a> Incident<'a> {
 
     /// Returns when the last server marked the datacenter as healthy again.
     pub(super) fn recovered_ms(&self) -> Option<u64> {
-        let last = self.events.iter().rfind(|event| event.states().is_some())?;
+        let last = self.events.iter().rfind(|event| event.health.is_some())?;
         let has_recovered =
             self.topic == Topic::Health && !self.is_ongoing() && last.kind == "recovery";
         has_recovered.then_some(last.time_ms)
@@ -131,7 +124,7 @@ impl<'a> Incident<'a> {
     fn main_event(&self) -> &'a TimelineEvent {
         let alarms = || self.events.iter().copied().filter(|event| event.alarm().is_some());
         let worst = WORST_STATES.into_iter().find_map(|state| {
-            alarms().find(|event| event.alarm().and_then(Health::from_name) == Some(state))
+            alarms().find(|event| event.alarm().is_some_and(|alarm| *alarm == state))
         });
         worst.or_else(|| alarms().next()).unwrap_or(self.first())
     }
@@ -149,9 +142,9 @@ impl<'a> Incident<'a> {
             None if !main.is_same(self.last()) => {
                 let last = self.last();
                 let time = format_clock(last.time_ms);
-                format!("{dc}: {}; latest event at {time}: {}", main.parts().0, last.parts().0)
+                format!("{dc}: {}; since {time}: {}", main.title(), last.title())
             }
-            None => format!("{dc}: {}", main.parts().0),
+            None => format!("{dc}: {}", main.title()),
         }
     }
 
@@ -180,7 +173,7 @@ impl<'a> Incident<'a> {
     /// Tells whether an event of another topic is a symptom or an effect of this incident.
     fn explains(&self, event: &TimelineEvent) -> bool {
         let dc = &self.first().about;
-        let is_blamed = || event.parts().1.split([' ', ',']).any(|word| word == dc);
+        let is_blamed = || event.moved_from.iter().flatten().any(|source| source == dc);
         match Topic::of(event) {
             Topic::Servers => self.topic == Topic::Health && event.about == *dc,
             Topic::Routing => self.is_ongoing() && is_blamed(),
@@ -194,7 +187,7 @@ impl<'a> Incident<'a> {
     fn add(&mut self, event: &'a TimelineEvent) {
         if event.alarm().is_some() {
             self.alarmed.insert(event.source());
-        } else if event.states().is_some() {
+        } else if event.health.is_some() {
             self.alarmed.remove(&event.source());
         } else if event.kind == "removal" {
             self.alarmed.clear();
@@ -207,13 +200,19 @@ impl<'a> Incident<'a> {
 mod tests {
     use super::*;
 
-    /// Each line has the second, the server, the datacenter that the event is about, the kind and the text.
+    /// Each line has the second, the server, the datacenter that the event is about, the kind and the text. The facts
+    /// follow from the text.
     fn events(lines: &str) -> Vec<TimelineEvent> {
         let event = |line: &str| {
             let fields: Vec<String> = line.trim().splitn(5, ' ').map(str::to_owned).collect();
             let [second, server, about, kind, text] = fields.try_into().unwrap();
             let time_ms = second.parse::<u64>().unwrap() * 1000;
+            let title = text.split(':').next().unwrap();
+            let sources = ["dc1", "dc2"].into_iter().filter(|dc| text.contains(dc));
             TimelineEvent {
+                title: Some(title.to_owned()),
+                health: title.split_once(" -> ").map(|(_, after)| after.into()),
+                moved_from: text.starts_with("lookups").then(|| sources.map(Into::into).collect()),
                 time_ms,
                 datacenter: server[..3].to_owned(),
                 server,
@@ -236,8 +235,8 @@ mod tests {
              52 dc3-a dc2 verdict healthy -> lost: connection closed
              52 dc1-a dc1 effect lookups of web have moved: dc2 cannot be reached
              60 dc1-a dc1 effect lookups of db have moved: dc1 has too few healthy instances
-             900 dc1-a dc2 recovery lost -> healthy after 849.0s: 1 of 1 servers up
-             901 dc3-a dc2 recovery lost -> healthy after 849.1s: 1 of 1 servers up
+             900 dc1-a dc2 recovery lost -> healthy: after 849.0s, 1 of 1 servers up
+             901 dc3-a dc2 recovery lost -> healthy: after 849.1s, 1 of 1 servers up
              2000 dc1-a dc2 verdict healthy -> lossy: 9 % lost",
         );
         let incidents = group(&events);
@@ -263,7 +262,7 @@ mod tests {
     fn a_flapping_link_is_one_incident_that_keeps_every_change() {
         let events = events(
             "1 dc1-a dc2 verdict healthy -> lost: no response
-             2 dc1-a dc2 recovery lost -> healthy after 1.0s: up
+             2 dc1-a dc2 recovery lost -> healthy: after 1.0s, up
              3 dc1-a dc2 verdict healthy -> lost: no response",
         );
         let [only] = &group(&events)[..] else { panic!("several incidents") };

@@ -20,6 +20,7 @@ use crate::{
     mesh::{CaStatus, Rotation, ServiceUsage, UsageReport},
     promotion::LeftBehind,
     readiness::ReadinessReport,
+    report::StatusReport,
     status::FederationStatus,
     timeline::Timeline,
 };
@@ -59,11 +60,12 @@ fn add_datacenter_endpoints(file: &mut OpenApiFile) {
         "Health of all datacenters",
         &[INDEX, WAIT, DC],
     );
+    file.add::<StatusReport>("GET report", "getReport", "The facts for `causeway status`", &[DC]);
     file.add::<Timeline>(
         "GET timeline",
         "getTimeline",
         "Events about all datacenters, or about `dc`",
-        &[INDEX, DC, WAIT],
+        &[INDEX, DC, WAIT, ("latest", Integer, "Only this many events of each server")],
     );
     file.add::<Diagnosis>(
         "GET diagnose",
@@ -135,7 +137,7 @@ fn add_drain_endpoints(file: &mut OpenApiFile) {
         "GET readiness",
         "getReadiness",
         "Whether each datacenter, or `dc`, can be lost",
-        &[INDEX, DC, WAIT],
+        &[INDEX, DC, WAIT, ("findings", Integer, "Only this many findings for each datacenter")],
     );
     file.add::<DrainAnswer>(
         "PUT accept/{datacenter}",

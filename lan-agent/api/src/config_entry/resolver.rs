@@ -76,6 +76,13 @@ impl ServiceResolver {
         self.redirect.iter().chain(failovers).filter_map(|target| target.service.as_ref())
     }
 
+    /// Returns the datacenters that the entry names, some of them more than once.
+    pub fn datacenters(&self) -> impl Iterator<Item = &Datacenter> {
+        let targets = self.failover.values().flat_map(|failover| &failover.targets);
+        let named = self.redirect.iter().chain(targets).filter_map(|it| it.datacenter.as_ref());
+        named.chain(self.failover.values().flat_map(|failover| failover.policy.datacenters()))
+    }
+
     /// Returns all failovers by subset name, including [`ANY_SUBSET`].
     pub fn failovers(&self) -> impl Iterator<Item = (&Text, &ResolverFailover)> {
         self.failover.iter()

@@ -177,9 +177,21 @@ operations! {
         #[serde(default)]
         about: Option<Datacenter>,
         scope: FederationScope,
+        /// The maximum number of events of each server.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        latest: Option<usize>,
     } =>
         effect: Read, place: AnyServer, priority: Internal,
         needs: whole(Resource::Operator, Access::Read);
+
+    /// `/v1/federation/report`: the facts for `causeway status`.
+    114 StatusReport { scope: FederationScope } =>
+        effect: Read, place: AnyServer, priority: Internal,
+        needs: whole(Resource::Operator, Access::Read);
+
+    /// Returns the recent lookups of the answering server's callers that the status has to examine. Used only by servers.
+    115 AskedLookups =>
+        effect: Read, place: AnyServer, priority: Internal, needs: Server;
 
     /// `/v1/federation/diagnose`: tests the paths from the answering server to all others, or else
     /// to these addresses. Choosing where a server connects to needs more than reading.
@@ -248,6 +260,9 @@ operations! {
         /// `None` for all.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         dc: Option<Datacenter>,
+        /// The maximum number of findings for each datacenter.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        findings: Option<usize>,
     } =>
         effect: Read, place: Leader, priority: Internal,
         needs: whole(Resource::Operator, Access::Read);
@@ -500,6 +515,9 @@ pub struct FailoverExplain {
     /// `None` for all services.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<Text>,
+    /// Limits a forecast without `service` to these services, unless it is empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<Text>,
     /// The datacenters to assume as lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lost: Vec<Datacenter>,

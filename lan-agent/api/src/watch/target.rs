@@ -117,7 +117,11 @@ impl WatchTarget {
             WatchTarget::Event(name) => return WatchQuery::Events(name.clone()),
             WatchTarget::Federation => {
                 let scope = FederationScope::Federation;
-                return WatchQuery::Servers(Operation::FederationTimeline { about: None, scope });
+                return WatchQuery::Servers(Operation::FederationTimeline {
+                    latest: None,
+                    about: None,
+                    scope,
+                });
             }
             WatchTarget::ConnectRoots => return WatchQuery::Roots,
             WatchTarget::ConnectLeaf(service) => return WatchQuery::Leaf(service.as_str().into()),

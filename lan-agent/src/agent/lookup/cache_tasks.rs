@@ -4,9 +4,15 @@
 //! an entry records since when it is unconfirmed. When they return, the refreshes of all entries
 //! resume at staggered times. Answers with failover continue at fallback servers meanwhile.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
-use api::rpc::{Answer, Blocking, Consistency, RpcError, RpcRequest};
+use api::{
+    failover_policy::CallingAgent,
+    rpc::{Answer, Blocking, Consistency, RpcError, RpcRequest},
+};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::{
     task::spawn_blocking,
@@ -18,7 +24,7 @@ use tracing::{debug, warn};
 use super::{cached, mesh_rules, other_cluster};
 use crate::{
     agent::Agent,
-    cache::{entry::CacheEntry, prune::KnownFailures, rules},
+    cache::{CachedRead, entry::CacheEntry, prune::KnownFailures, rules},
     servers::server_status::DETECTION_TIME_MAX,
 };
 
@@ -40,6 +46,12 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Pause before an answer with failover is requested again while no local server is reachable.
 const FALLBACK_RETRY: Duration = Duration::from_secs(1);
+
+/// How often the servers hear of the hits of an entry: well within [`answers::report::CALLER_MINUTES`].
+const REPORT_INTERVAL_MS: u64 = 5 * 60_000;
+
+/// The same for an entry without instances. The status should soon show that its callers get nothing.
+const EMPTY_REPORT_INTERVAL_MS: u64 = 10_000;
 
 /// Starts to refresh an entry, unless a task refreshes it already.
 pub(super) fn start_refresh(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
@@ -128,13 +140,31 @@ async fn wait_before_retry(agent: &Agent, error: &RpcError, failures: u32, rando
 
 fn query(agent: &Agent, entry: &CacheEntry, index: u64) -> RpcRequest {
     let blocking = (index > 0).then_some(Blocking { index, wait: WAIT });
-    let operation = entry.key.lookup.operation();
+    let request = agent.request(entry.key.lookup.operation(), entry.key.token.clone(), blocking);
     RpcRequest {
+        agent: CallingAgent { is_refresh: true, ..request.agent },
         dc: entry.key.dc.clone(),
         consistency: Consistency::Stale,
         max_stale: agent.is_disconnected().then(|| cached::mirror_age_max(agent, entry)).flatten(),
-        ..agent.request(operation, entry.key.token.clone(), blocking)
+        ..request
     }
+}
+
+/// Repeats a lookup that the cache has answered, now and then. The servers learn from it that the caller still exists.
+pub(super) fn report_hit(agent: &Arc<Agent>, entry: &CacheEntry) {
+    let interval_ms = if entry.is_empty() { EMPTY_REPORT_INTERVAL_MS } else { REPORT_INTERVAL_MS };
+    let now_ms = agent.now_ms();
+    let is_due = |last_ms: u64| (now_ms.abs_diff(last_ms) >= interval_ms).then_some(now_ms);
+    if !matches!(entry.key.lookup, CachedRead::Catalog(_))
+        || entry.reported_ms.fetch_update(Relaxed, Relaxed, is_due).is_err()
+    {
+        return;
+    }
+
+    let mut request = query(agent, entry, 0);
+    request.agent.is_refresh = false;
+    let agent = agent.clone();
+    tokio::spawn(async move { agent.call(request).await });
 }
 
 /// Saves the cache, expires entries and tracks failed nodes and services, until the agent stops.

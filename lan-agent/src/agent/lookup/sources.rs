@@ -109,7 +109,10 @@ async fn cache_first(
         cached::wait_for_change(agent, &entry, blocking).await?;
     }
     match cached::read(agent, &entry).await? {
-        Some(cached) => Ok(SourceAnswer::Cache(entry, cached)),
+        Some(cached) => {
+            cache_tasks::report_hit(agent, &entry);
+            Ok(SourceAnswer::Cache(entry, cached))
+        }
         // The token permits less than before, so the refresh has removed the cached answer.
         None => server_calls::join_current(agent, &entry, request).await.map(SourceAnswer::Servers),
     }

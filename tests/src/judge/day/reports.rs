@@ -58,8 +58,9 @@ impl Day {
     pub(super) fn check_loss(&mut self, dc: usize) {
         let before = self.observe();
         let by = (dc + 1) % DATACENTERS;
-        let readiness =
-            self.federation.ask(by, Operation::Readiness { dc: Some(datacenter_name(dc)) });
+        let readiness = self
+            .federation
+            .ask(by, Operation::Readiness { dc: Some(datacenter_name(dc)), findings: None });
         let forecast = self.federation.explain(by, Some(dc));
         let network = Network::Off(dc);
         self.federation.set_network(network);

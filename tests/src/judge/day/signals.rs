@@ -106,7 +106,7 @@ impl Day {
             incident.run(&mut self.federation, rng.random_range(0..4), true);
         }
 
-        let ask = Operation::Readiness { dc: Some(datacenter_name(lost)) };
+        let ask = Operation::Readiness { dc: Some(datacenter_name(lost)), findings: None };
         let readiness = self.federation.ask(incident.callers, ask);
         self.federation.set_network(Network::Off(lost));
         self.federation.run(SETTLING_TIME);

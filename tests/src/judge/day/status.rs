@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use web_ui::summary::{Problem, State, Summary};
+use findings::{Finding, State, Summary};
 
 use super::{Day, TIMERS_TIME};
 use crate::judge::{
     DATACENTERS, datacenter_name,
-    federation::service_name,
+    federation::{Answered, service_name},
     truth::{Condition, Network},
     verdict::{Property, Violation},
 };
@@ -22,12 +22,56 @@ impl Day {
         let reader = (0..DATACENTERS).find(|dc| network.reaches(*dc, (dc + 1) % DATACENTERS));
         let reader = reader.expect("two datacenters reach each other");
         let now = self.federation.cluster.now();
+        let callers =
+            (0..DATACENTERS).filter(|dc| network.has_callers(*dc) && network.reaches(reader, *dc));
+        let unserved = self.unserved(callers);
         let summary = self.federation.status(reader);
 
+        self.check_down_is_shown(&summary, &unserved);
         self.check_datacenters(&summary, now);
         for service in 0..self.services.len() {
             self.check_fault_is_shown(&summary, service, reader, now);
             self.check_work_is_quiet(&summary, service, now);
+        }
+    }
+
+    /// Returns the services whose callers get no address that they can reach, each with the datacenter of these callers.
+    pub(super) fn unserved(&mut self, callers: impl Iterator<Item = usize>) -> Vec<(usize, usize)> {
+        let network = self.federation.network;
+        let lookups = self.lookups(0..self.services.len());
+        let mut unserved = Vec::new();
+        for caller in callers {
+            for (service, answer) in self.federation.look_up(caller, &lookups).iter().enumerate() {
+                let is_lost = |row: &Answered| {
+                    let instance = self.services[service].instances.get(&row.number);
+                    matches!(network, Network::Off(dc) | Network::Isolated(dc) if instance.is_some_and(|it| it.dc == dc))
+                };
+                unserved.extend(answer.iter().all(is_lost).then_some((service, caller)));
+            }
+        }
+        unserved
+    }
+
+    pub(super) fn check_down_is_shown(&mut self, summary: &Summary, unserved: &[(usize, usize)]) {
+        for &(service, caller) in unserved {
+            // Servers forget a deregistered service when they restart.
+            let is_registered = self.services[service].instances.values().any(|it| it.is_wanted);
+            let has_restarted =
+                self.recovered.is_some() || self.federation.network != Network::Intact;
+            let mut callers = down(summary, service).flat_map(|finding| &finding.callers);
+            let is_shown = callers.any(|name| name == datacenter_name(caller).as_str());
+            self.check(
+                Property::DownShown,
+                service,
+                is_shown || (!is_registered && has_restarted),
+                || {
+                    format!(
+                        "callers in dc{} get nothing, but the status says {:?}",
+                        caller + 1,
+                        summary.headline
+                    )
+                },
+            );
         }
     }
 
@@ -111,15 +155,19 @@ impl Day {
         // Weights and minimums that the operator has chosen can really overload a small datacenter.
         let may_overload = truth.story.policy.asks_for_moves();
         let warning = warnings(summary, service)
-            .find(|problem| !(may_overload && problem.title.ends_with("are overloaded")));
+            .find(|problem| !(may_overload && problem.code == "overload"));
         self.check(Property::NoFalseWarning, service, warning.is_none(), || {
             format!("the status warns: {:?}", warning.map(|problem| &problem.title))
         });
     }
 }
 
+pub(super) fn down(summary: &Summary, service: usize) -> impl Iterator<Item = &Finding> {
+    warnings(summary, service).filter(|finding| finding.code == Finding::SERVICE_DOWN)
+}
+
 /// Returns the problems of a service that make `causeway status` fail.
-pub(super) fn warnings(summary: &Summary, service: usize) -> impl Iterator<Item = &Problem> {
+pub(super) fn warnings(summary: &Summary, service: usize) -> impl Iterator<Item = &Finding> {
     let name = service_name(service);
     summary.problems.iter().filter(move |problem| {
         [State::Warning, State::Critical].contains(&problem.state)

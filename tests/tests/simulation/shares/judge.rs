@@ -52,6 +52,20 @@ fn callers_are_served_through_every_kind_of_incident() {
     }
 }
 
+#[test]
+fn the_status_names_the_services_that_are_down_and_only_real_callers() {
+    for seed in seeds::of(0..1) {
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let story = |number| {
+            let misspelled = rng.random_bool(0.7).then(|| rng.random_range(0..DATACENTERS));
+            Story { misspelled, ..Story::generate(number, 12, &mut rng) }
+        };
+        let stories = Vec::from_iter((0..SERVICES / 2).map(story));
+        let verdict = day::typos::run(seed, &stories, rng.random_range(0..DATACENTERS));
+        assert!(verdict.violations.is_empty(), "{:#?}", verdict.examples());
+    }
+}
+
 /// The day with all incidents has no instances with agents if it loses the source of dc1.
 #[test]
 fn callers_get_no_instances_whose_failure_cannot_be_reported() {

@@ -8,7 +8,7 @@ use std::{
 
 use certs::verify::ExpectedPeer;
 use tokio::time::Instant;
-use topology::{MemberProfile, PoolMember, gossip::GossipInput};
+use topology::{Datacenter, MemberProfile, PoolMember, gossip::GossipInput};
 use transport::{LinkEndpoint, LinkTarget, PathState};
 
 use crate::{
@@ -50,6 +50,14 @@ impl WanPaths {
             }
             PathState::Up { .. } | PathState::Dialing { after: None } => None,
         }
+    }
+
+    /// Returns the datacenters with a member that cannot be reached because of a certificate.
+    pub(crate) fn rejected(&self, members: &[PoolMember]) -> BTreeSet<Datacenter> {
+        let paths = self.endpoint.paths().into_iter();
+        let rejected = BTreeSet::from_iter(paths.filter(|it| it.is_rejected).map(|it| it.addr));
+        let profiles = members.iter().map(|member| &member.profile);
+        profiles.filter(|it| rejected.contains(&it.addr)).map(|it| it.dc.clone()).collect()
     }
 
     /// Returns the state of the connection to each member that this server has tried to reach.

@@ -51,14 +51,21 @@ struct OpenSave {
     /// The last part, and the number of the next one.
     last: Bytes,
     next: u32,
+    /// Whether the snapshot has the state of this datacenter, and not that of a converted file.
+    is_backup: bool,
     used: Instant,
 }
 
 impl OpenSaves {
     /// Adds a snapshot, and returns its ID.
-    pub(super) fn begin(&self, source: SnapshotSource) -> Result<u64, RpcError> {
-        let save =
-            OpenSave { source: Some(source), last: Bytes::new(), next: 0, used: Instant::now() };
+    pub(super) fn begin(&self, source: SnapshotSource, is_backup: bool) -> Result<u64, RpcError> {
+        let save = OpenSave {
+            source: Some(source),
+            last: Bytes::new(),
+            next: 0,
+            is_backup,
+            used: Instant::now(),
+        };
         let mut table = self.0.lock();
         if table.saves.len() >= SAVES_MAX {
             table.saves.retain(|_, save| save.lock().source.is_some());
@@ -93,6 +100,11 @@ impl OpenSaves {
             return Err(RpcError::Bad(text));
         }
         Ok((save.last.clone(), save.source.is_some()))
+    }
+
+    pub(super) fn is_backup(&self, id: u64) -> bool {
+        let save = self.0.lock().saves.get(&id).cloned();
+        save.is_some_and(|save| save.lock().is_backup)
     }
 
     async fn remove_when_idle(self, id: u64) {
@@ -161,7 +173,7 @@ mod tests {
     #[tokio::test]
     async fn the_parts_of_a_snapshot_are_complete_and_can_be_repeated() {
         let saves = OpenSaves::default();
-        let id = saves.begin(source()).unwrap();
+        let id = saves.begin(source(), true).unwrap();
         let mut decoder = SnapshotDecoder::default();
         let mut number = 0;
         loop {
@@ -181,7 +193,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn unused_snapshots_end() {
         let saves = OpenSaves::default();
-        let begin = || saves.begin(source());
+        let begin = || saves.begin(source(), true);
         let ids: Vec<u64> = (0..SAVES_MAX).map(|_| begin().unwrap()).collect();
         assert!(matches!(begin(), Err(RpcError::Busy(_))));
         tokio::time::sleep(IDLE_TIMEOUT / 2).await;

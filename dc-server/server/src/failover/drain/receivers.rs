@@ -133,7 +133,7 @@ mod tests {
     use super::*;
     use crate::failover::{
         fixture::{TestFederation, dc},
-        reports::forecast::forecast,
+        reports::forecast::{Services, forecast},
     };
 
     /// dc2 is drained, dc1 takes over, and dc3 is large. Returns whether each shortage is a collapse.
@@ -166,7 +166,10 @@ mod tests {
             federation.register(1, "web", "a", receiving, 0);
             federation.register(2, "web", "a", drained, 0);
             let view = federation.views()[1].assume_drained(&[dc(2)]);
-            has_collapsed(&forecast(&view, None, &[], &[]).unwrap().services[0].answers, &dc(2))
+            has_collapsed(
+                &forecast(&view, Services::All, &[], &[]).unwrap().services[0].answers,
+                &dc(2),
+            )
         };
         assert_eq!([collapses(4, 10), collapses(6, 10), collapses(4, 1)], [true, false, false]);
     }

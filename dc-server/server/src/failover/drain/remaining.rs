@@ -216,7 +216,7 @@ mod tests {
     use super::*;
     use crate::failover::{
         fixture::{TestFederation, dc},
-        reports::forecast::{AvailableWeights, forecast, report::report},
+        reports::forecast::{AvailableWeights, Services, forecast, report::report},
     };
 
     #[test]
@@ -226,7 +226,7 @@ mod tests {
             federation.register(dc, service, "a", 2, 0);
         }
         // No step has reached dc2.
-        let callers = [forecast(&federation.views()[1], None, &[], &[dc(2)]).unwrap()];
+        let callers = [forecast(&federation.views()[1], Services::All, &[], &[dc(2)]).unwrap()];
         let report = report(&[dc(2)], 2.0, &callers, &AvailableWeights::new(), Vec::new());
         let overrides = vec!["nowhere:web".to_owned(), "nowhere:batch".to_owned()];
         let drain = DatacenterDrain { overrides, ..DatacenterDrain::new(dc(2)) };
@@ -248,7 +248,7 @@ mod tests {
     fn after_last_step(federation: &TestFederation, overrides: &[&str]) -> Vec<bool> {
         let lost = [dc(2)];
         let view = federation.views()[1].assume_drained(&lost);
-        let callers = [forecast(&view, None, &[], &lost).unwrap()];
+        let callers = [forecast(&view, Services::All, &[], &lost).unwrap()];
         let report = report(&lost, 2.0, &callers, &AvailableWeights::new(), Vec::new());
         let overrides = overrides.iter().map(|name| (*name).to_owned()).collect();
         let drain = DatacenterDrain { overrides, ..DatacenterDrain::new(dc(2)) };
@@ -310,7 +310,7 @@ mod tests {
         let used = Vec::from_iter(queries.iter().map(|service| federation.query(service)));
 
         let view = federation.views()[1].assume_drained(&[dc(2)]);
-        let mut caller = forecast(&view, None, &used, &[dc(2)]).unwrap();
+        let mut caller = forecast(&view, Services::All, &used, &[dc(2)]).unwrap();
         assert!(caller.lookups.is_empty(), "the queries go where their whole services go");
         for row in caller.services.iter_mut().filter(|row| incomplete.contains(&&*row.service)) {
             row.answers.pending_return =
@@ -335,7 +335,7 @@ mod tests {
         let mut federation = TestFederation::new(2);
         federation.register(1, "web", "a", 4, 0);
         federation.register(2, "web", "a", 1, 3);
-        let mut caller = forecast(&federation.views()[1], None, &[], &[dc(2)]).unwrap();
+        let mut caller = forecast(&federation.views()[1], Services::All, &[], &[dc(2)]).unwrap();
         caller.services[0].answers.pending_return =
             Some(PendingReturn { incomplete: vec![dc(2)], ..PendingReturn::default() });
         let report = report(&[dc(2)], 2.0, &[caller], &AvailableWeights::new(), Vec::new());

@@ -120,7 +120,7 @@ impl DrainRequests {
             let (text, details) = describe(&next, change, &overridden);
             let subject = (dc, TimelineEventKind::Drain);
             self.context.record_action(&self.context.actor(request), subject, text, &details).await;
-            self.readiness.clear_cache();
+            self.readiness.cached.clear();
             drain::wait_until_spread(federation, &next).await;
         }
 
@@ -157,7 +157,7 @@ impl DrainRequests {
         }
 
         let facts = self.readiness.federation_facts(request).await?;
-        let forecast = self.forecasts.loss_report(request, dc).await?;
+        let forecast = self.forecasts.loss_report(request, dc, &[]).await?;
         let gathered = self.readiness.gather(dc, forecast.into(), facts);
         let exists = |name: &String| {
             let mut known = gathered.failover.services.iter();
@@ -192,7 +192,8 @@ impl DrainRequests {
         let deadline = request.deadline;
         let forecasts = self.forecasts.clone();
         let dc = drain.datacenter.clone();
-        let calculate = || async move { forecasts.loss_report(&request, &dc).await.map(Arc::new) };
+        let calculate =
+            || async move { forecasts.loss_report(&request, &dc, &[]).await.map(Arc::new) };
 
         let key = (drain.datacenter.clone(), drain.version);
         match self.running_forecasts.join_current(&key, calculate) {

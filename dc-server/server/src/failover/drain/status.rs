@@ -6,7 +6,7 @@ use std::sync::Arc;
 use answers::{drain::DrainStatus, forecast::FailoverReport};
 use api::{
     acl::{Authorizer, Resource},
-    rpc::{Answer, RpcError, RpcRequest, mesh::Traffic},
+    rpc::{Answer, Consistency, Operation, RpcError, RpcRequest, mesh::Traffic},
 };
 use futures::future::join_all;
 use topology::{
@@ -41,13 +41,22 @@ impl DrainRequests {
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
         self.context.require_federation()?;
-        let state = self.context.raft.view().load();
+        let index = self.context.raft.view().load().drains().index();
         let access = self.context.request_access(request, authorizer);
+        let statuses = self.stored_statuses(request, &access).await;
+        self.context.federation_answer(index.max(1), &statuses)
+    }
+
+    /// Returns the status of the last drain of each datacenter that has not been removed.
+    pub(crate) async fn stored_statuses(
+        &self,
+        request: &RpcRequest,
+        access: &RequestAccess,
+    ) -> Vec<DrainStatus> {
+        let state = self.context.raft.view().load();
         let removed = self.failover.removed_datacenters();
         let drains = state.drains().all().filter(|drain| !removed.contains(&drain.datacenter));
-        let latest = |drain| self.latest(drain);
-        let statuses = self.statuses(request, drains.cloned().collect(), latest, &access).await;
-        self.context.federation_answer(state.drains().index().max(1), &statuses)
+        self.statuses(request, drains.cloned().collect(), |drain| self.latest(drain), access).await
     }
 
     /// Returns the present version of a drain, unless that version is drained: the forecast for an earlier one cannot confirm it.
@@ -55,6 +64,19 @@ impl DrainRequests {
         let state = self.context.raft.view().load();
         let stored = state.drains().get(&drain.datacenter);
         stored.filter(|stored| stored.state != DrainState::Drained).cloned().unwrap_or(drain)
+    }
+
+    /// Returns the forecast for the loss of a drained datacenter, with only the services of its drain.
+    async fn status_forecast(
+        &self,
+        drain: &DatacenterDrain,
+    ) -> Result<Arc<FailoverReport>, RpcError> {
+        if drain.services.is_empty() {
+            return self.drain_forecast(drain).await;
+        }
+        let request = self.forecasts.forecast_request(Operation::DrainStatus);
+        let request = RpcRequest { consistency: Consistency::Stale, ..request };
+        self.forecasts.loss_report(&request, &drain.datacenter, &drain.services).await.map(Arc::new)
     }
 
     /// Asks all datacenters about the drains. That takes seconds with many services, so `update` may replace each drain afterwards.
@@ -80,7 +102,7 @@ impl DrainRequests {
         let reports = join_all(drains.iter().map(async |drain| {
             let is_needed = matches!(drain.state, DrainState::Drained | DrainState::Returning)
                 || is_overdue(drain);
-            if is_needed { self.drain_forecast(drain).await.ok() } else { None }
+            if is_needed { self.status_forecast(drain).await.ok() } else { None }
         }));
         let (usage, reports, stretched) =
             tokio::join!(usage, reports, self.context.stretched_datacenters());

@@ -161,9 +161,19 @@ impl InstanceCounts {
         (entry.counted == health_version(state, service)).then_some(entry.count)
     }
 
+    /// Returns whether a service has an instance in any datacenter.
+    pub fn contains(&self, service: &FoldedKey) -> bool {
+        self.services.contains_key(service)
+    }
+
+    /// Returns the services with their entries, in no particular order.
+    pub fn by_service(&self) -> impl Iterator<Item = (&FoldedKey, &[CountEntry])> {
+        self.services.iter().map(|(service, entries)| (service, entries.as_slice()))
+    }
+
     /// Returns all entries with their services, in no particular order.
     pub fn all(&self) -> impl Iterator<Item = (&FoldedKey, &CountEntry)> {
-        let services = self.services.iter();
+        let services = self.by_service();
         services.flat_map(|(service, entries)| entries.iter().map(move |entry| (service, entry)))
     }
 

@@ -418,14 +418,19 @@ fn application_names(state: &CurrentState) -> impl Iterator<Item = Text> + '_ {
         if !usage.has_proxies_or_gateways() {
             return Some(name.clone());
         }
-        let (_, instance) = state.catalog().instances(name).next()?;
-        let service = &instance.service().value;
-        if service.kind.is_empty() {
-            Some(name.clone())
-        } else {
-            service.connect_service().map(Text::from)
-        }
+        application_name(state, name)
     })
+}
+
+/// Returns the name under which clients look up the instances of a service; `None` for gateways, and without instances.
+pub(crate) fn application_name(state: &CurrentState, service: &Text) -> Option<Text> {
+    let (_, instance) = state.catalog().instances(service).next()?;
+    let service = &instance.service().value;
+    if service.kind.is_empty() {
+        Some(service.name.clone())
+    } else {
+        service.connect_service().map(Text::from)
+    }
 }
 
 #[cfg(test)]

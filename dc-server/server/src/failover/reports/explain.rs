@@ -3,12 +3,16 @@
 //! clients; the contacted server combines the forecasts. A datacenter that is marked as lost and
 //! does not answer is added to the report's list of lost datacenters.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use answers::forecast::{FailoverReport, UnreachableDatacenter};
 use api::{
     acl::Authorizer,
-    catalog::Text,
+    catalog::{Text, fold},
     rpc::{
         Answer, AnswerMeta, AnswerOutcome, FailoverExplain, Operation, RpcError, RpcRequest,
         operation::{FederationScope, OVERLOAD_PERCENT},
@@ -17,6 +21,7 @@ use api::{
 use bytes::Bytes;
 use host::blocking::in_place;
 use serde::Serialize;
+use state::catalog::FoldedKey;
 use tokio::time::Instant;
 use topology::Datacenter;
 
@@ -25,7 +30,7 @@ use crate::{
     failover::{
         Failover,
         reports::forecast::{
-            DatacenterForecast, available_weights, forecast, report::report, shortage,
+            DatacenterForecast, Services, available_weights, forecast, report::report, shortage,
         },
         usage::requests::UsageRequests,
     },
@@ -91,10 +96,11 @@ impl ForecastRequests {
 
         let forecast = move || {
             let view = failover.view();
-            let mut local = forecast(&view, explain.service.as_ref(), &used, &explain.lost)?;
-            shortage::apply_history(&mut local, &view, now);
+            let listed = by_key(&explain.services);
+            let mut local = forecast(&view, wanted(&explain, &listed), &used, &explain.lost)?;
+            shortage::apply_history(local.shortages(), &view, now);
             if explain.lost.is_empty() {
-                shortage::name_checks(&mut local, &view);
+                shortage::name_checks(local.shortages(), &view);
             }
             let has_hidden = !explain.is_complete && local.retain_visible(&access);
             if let (Some(service), [], [only]) =
@@ -124,7 +130,7 @@ impl ForecastRequests {
     }
 
     /// Returns how long a busy server may need for a forecast, in addition to the usual timeouts.
-    fn forecast_time(&self, service: Option<&Text>) -> Duration {
+    pub(crate) fn forecast_time(&self, service: Option<&Text>) -> Duration {
         SERVICE_TIME.saturating_mul(self.forecast_len(service).try_into().unwrap_or(u32::MAX))
     }
 
@@ -192,39 +198,48 @@ impl ForecastRequests {
         let failover = self.failover.clone();
         let access = access.clone();
         let client = access.here().clone();
-        let FailoverExplain { service, overload_percent, is_complete, .. } = explain.clone();
+        let cost = self.explain_cost(explain);
+        let explain = explain.clone();
         let combine = move || {
             let view = failover.view();
             let no_mirror = view.without_mirror(&disconnected);
-            let mut available = available_weights(&view, service.as_ref())?;
+            let mut available =
+                available_weights(&view, wanted(&explain, &by_key(&explain.services)))?;
             available.retain(|service, datacenters| {
                 datacenters.retain(|dc, _| {
-                    let visible = is_complete || access.may_read_service(dc, service);
+                    let visible = explain.is_complete || access.may_read_service(dc, service);
                     filtered |= !visible;
                     visible
                 });
                 !datacenters.is_empty()
             });
-            let report =
-                report(&lost, f64::from(overload_percent) / 100.0, &callers, &available, unknown);
+            let report = report(
+                &lost,
+                f64::from(explain.overload_percent) / 100.0,
+                &callers,
+                &available,
+                unknown,
+            );
             Ok((FailoverReport { no_mirror, silent, disconnected, ..report }, filtered))
         };
 
-        self.context.queries.run(&client, self.explain_cost(explain), combine).await
+        self.context.queries.run(&client, cost, combine).await
     }
 
-    /// Returns the report about the loss of a datacenter, with all services, whatever the request's token may
-    /// read.
+    /// Returns the report about the loss of a datacenter, whatever the request's token may read. It has all
+    /// services, unless `services` names some.
     pub(crate) async fn loss_report(
         &self,
         request: &RpcRequest,
         dc: &Datacenter,
+        services: &[String],
     ) -> Result<FailoverReport, RpcError> {
         let timeout = 2 * GATHER_TIMEOUT + self.forecast_time(None);
         let deadline = request.deadline.min(Instant::now() + timeout);
         let request = RpcRequest { deadline, blocking: None, ..request.clone() };
         let explain = FailoverExplain {
             service: None,
+            services: services.iter().map(|name| name.as_str().into()).collect(),
             lost: vec![dc.clone()],
             overload_percent: OVERLOAD_PERCENT,
             scope: FederationScope::Federation,
@@ -281,5 +296,18 @@ impl ForecastRequests {
         let last_contact = self.context.raft.last_contact();
         let meta = AnswerMeta { last_contact, filtered, ..AnswerMeta::default() };
         Ok(Answer { outcome: AnswerOutcome::Found, meta, body: Bytes::from(body) })
+    }
+}
+
+fn by_key(services: &[Text]) -> BTreeMap<FoldedKey, Text> {
+    services.iter().map(|name| (fold(name), name.clone())).collect()
+}
+
+/// `listed` has the `services` of the request.
+fn wanted<'a>(explain: &'a FailoverExplain, listed: &'a BTreeMap<FoldedKey, Text>) -> Services<'a> {
+    match &explain.service {
+        Some(service) => Services::One(service),
+        None if listed.is_empty() => Services::All,
+        None => Services::These(listed),
     }
 }

@@ -14,15 +14,18 @@ mod unconfirmed;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use answers::forecast::{AnsweringInstances, Answers, DrainedAnswer, FailedPath, TargetCeiling};
+use answers::forecast::{
+    AnsweringInstances, Answers, DrainedAnswer, FailedPath, Shortage, TargetCeiling,
+};
 use api::{
     acl::{Access, Resource},
-    catalog::{TargetSelection, Text},
+    catalog::{TargetSelection, Text, fold},
     config_entry::{ConfigEntries, SERVICE_ROUTER, SERVICE_SPLITTER},
     discovery_chain::{ChainRequest, ChainTarget, Route, compile::compile},
     rpc::RpcError,
 };
 use serde::{Deserialize, Serialize};
+use state::catalog::FoldedKey;
 use topology::{Datacenter, letter_case::is_same_name};
 
 use crate::{
@@ -64,24 +67,33 @@ pub struct ServiceForecast {
 /// The sum of the weights of the instances without a critical check, by service and datacenter.
 pub type AvailableWeights = BTreeMap<Text, BTreeMap<Datacenter, u64>>;
 
+/// The services that a forecast covers.
+#[derive(Debug, Clone, Copy)]
+pub enum Services<'a> {
+    All,
+    /// With the sizes of all its targets.
+    One(&'a Text),
+    /// By their names in lower case.
+    These(&'a BTreeMap<FoldedKey, Text>),
+}
+
 /// Returns where the lookups of the view's callers go now, and would go if the `lost` datacenters
-/// were lost or drained, for one service or all. `used` are the recent lookups of these callers
+/// were lost or drained. `used` are the recent lookups of these callers
 /// with tags, subsets, queries and the like; each is only listed if the forecast of
 /// its whole service does not hold for it.
 pub fn forecast(
     view: &FederationView,
-    service: Option<&Text>,
+    wanted: Services<'_>,
     used: &[FailoverSubject],
     lost: &[Datacenter],
 ) -> Result<DatacenterForecast, RpcError> {
     let changed = (!lost.is_empty()).then(|| (view.assume_lost(lost), view.assume_drained(lost)));
-    let views = Views { now: view, changed, lists_all_sizes: service.is_some() };
+    let views = Views { now: view, changed, lists_all_sizes: matches!(wanted, Services::One(_)) };
 
-    let names = service.map_or_else(|| view.service_names(), |name| BTreeSet::from([name.clone()]));
     let mut services: BTreeMap<String, ServiceForecast> = BTreeMap::new();
     let mut lookups = Vec::new();
     let is_home_lost = lost.contains(view.home());
-    for name in &names {
+    for name in &wanted.names(view) {
         let mut forecast = views.whole_service(name)?;
         if is_home_lost {
             let answers = &mut forecast.answers;
@@ -98,9 +110,7 @@ pub fn forecast(
     }
 
     for subject in used.iter().chain(&unused_scopes(view, used)) {
-        if let (Some(wanted), Some(lookup)) = (service, subject.as_service())
-            && !is_same_name(wanted, &lookup.name)
-        {
+        if subject.as_service().is_some_and(|lookup| !wanted.contains(&lookup.name)) {
             continue;
         }
 
@@ -113,7 +123,7 @@ pub fn forecast(
         }
 
         let whole = services.get(&key);
-        let is_wanted = service.is_none_or(|wanted| is_same_name(wanted, &lookup.service));
+        let is_wanted = wanted.contains(&lookup.service);
         if is_wanted {
             lookups.extend(views.only_passing(subject, &lookup)?);
         }
@@ -135,15 +145,13 @@ pub fn forecast(
     Ok(DatacenterForecast { datacenter: view.home().clone(), services, lookups })
 }
 
-/// Adds up the weights of the instances without a critical check in each datacenter, for one
-/// service or all.
+/// Adds up the weights of the instances without a critical check in each datacenter.
 pub fn available_weights(
     view: &FederationView,
-    service: Option<&Text>,
+    wanted: Services<'_>,
 ) -> Result<AvailableWeights, RpcError> {
     let mut weights = AvailableWeights::new();
-    for name in service.map_or_else(|| view.service_names(), |name| BTreeSet::from([name.clone()]))
-    {
+    for name in wanted.names(view) {
         let lookup = FailoverTarget::local(name.clone()).count_lookup(None);
         for dc in view.datacenters() {
             let count = view.count(&dc.name, &lookup)?;
@@ -156,62 +164,82 @@ pub fn available_weights(
     Ok(weights)
 }
 
+/// Returns where one lookup goes now; `None` for a prepared query that does not exist.
+pub(super) fn of_lookup(
+    view: &FederationView,
+    subject: &FailoverSubject,
+) -> Result<Option<ServiceForecast>, RpcError> {
+    Views { now: view, changed: None, lists_all_sizes: false }.subject(subject)
+}
+
+impl Services<'_> {
+    fn names(self, view: &FederationView) -> BTreeSet<Text> {
+        match self {
+            Self::All => view.service_names(),
+            Self::One(name) => BTreeSet::from([name.clone()]),
+            Self::These(names) => names.values().cloned().collect(),
+        }
+    }
+
+    fn contains(self, service: &Text) -> bool {
+        match self {
+            Self::All => true,
+            Self::One(name) => is_same_name(name, service),
+            Self::These(names) => names.contains_key(&fold(service)),
+        }
+    }
+}
+
 impl DatacenterForecast {
-    /// Removes services that a token may not read, and instances that it may not read in their own
-    /// datacenter. Returns whether any were removed. Also hides the errors of failed paths unless
-    /// the token may read all nodes.
+    pub(crate) fn shortages(&mut self) -> impl Iterator<Item = &mut Shortage> {
+        let all = self.services.iter_mut().chain(&mut self.lookups);
+        all.flat_map(|lookup| &mut lookup.answers.shortages)
+    }
+
+    /// Removes the services and instances that a token may not read. Returns whether any were removed.
     pub fn retain_visible(&mut self, access: &RequestAccess) -> bool {
         let mut has_hidden = false;
-        let mut is_visible = |dc: &Datacenter, service: &Text| {
-            let visible = access.may_read_service(dc, service);
-            has_hidden |= !visible;
-            visible
-        };
-
         let home = &self.datacenter;
         let mut retain = |forecast: &mut ServiceForecast| {
-            if !is_visible(home, &forecast.service) {
-                return false;
-            }
-            let Answers {
-                now,
-                then,
-                drained,
-                ceilings,
-                sizes,
-                shortages,
-                overload,
-                failed_paths,
-                unconfirmed,
-                pending_return,
-                ..
-            } = &mut forecast.answers;
-
-            failed_paths.retain(|path| is_visible(&path.datacenter, &path.service));
-            unconfirmed.retain(|group| is_visible(&group.datacenter, &group.service));
-            shortages.retain(|shortage| is_visible(&shortage.datacenter, &shortage.service));
-            if !access.here().allows_all(Resource::Node, Access::Read) {
-                shortages.iter_mut().for_each(|shortage| shortage.checks.clear());
-                failed_paths.iter_mut().for_each(|path| HIDDEN.clone_into(&mut path.error));
-            }
-            let drained = drained.as_mut().map(|drained| &mut drained.instances);
-            for groups in [now, then].into_iter().chain(drained) {
-                groups.retain(|group| is_visible(&group.datacenter, &group.service));
-            }
-
-            let service = &forecast.service;
-            ceilings.retain(|ceiling| is_visible(&ceiling.datacenter, service));
-            sizes.retain(|size| is_visible(&size.datacenter, &size.service));
-            overload.take_if(|overload| !is_visible(&overload.datacenter, service));
-            pending_return
-                .take_if(|pending| !pending.incomplete.iter().all(|dc| is_visible(dc, service)));
-            forecast.has_instances()
+            let is_visible = access.may_read_service(home, &forecast.service);
+            has_hidden |= !is_visible || hide(&mut forecast.answers, &forecast.service, access);
+            is_visible && forecast.has_instances()
         };
 
         self.services.retain_mut(&mut retain);
         self.lookups.retain_mut(&mut retain);
         has_hidden
     }
+}
+
+/// Removes the instances that a token may not read in their own datacenter, and returns whether there were any. Also hides
+/// failing checks and the errors of failed paths, unless the token may read all nodes.
+pub(super) fn hide(answers: &mut Answers, service: &Text, access: &RequestAccess) -> bool {
+    let mut has_hidden = false;
+    let mut is_visible = |dc: &Datacenter, service: &Text| {
+        let visible = access.may_read_service(dc, service);
+        has_hidden |= !visible;
+        visible
+    };
+
+    answers.failed_paths.retain(|path| is_visible(&path.datacenter, &path.service));
+    answers.unconfirmed.retain(|group| is_visible(&group.datacenter, &group.service));
+    answers.shortages.retain(|shortage| is_visible(&shortage.datacenter, &shortage.service));
+    if !access.here().allows_all(Resource::Node, Access::Read) {
+        answers.shortages.iter_mut().for_each(|shortage| shortage.checks.clear());
+        answers.failed_paths.iter_mut().for_each(|path| HIDDEN.clone_into(&mut path.error));
+    }
+    let drained = answers.drained.as_mut().map(|drained| &mut drained.instances);
+    for groups in [&mut answers.now, &mut answers.then].into_iter().chain(drained) {
+        groups.retain(|group| is_visible(&group.datacenter, &group.service));
+    }
+
+    answers.ceilings.retain(|ceiling| is_visible(&ceiling.datacenter, service));
+    answers.sizes.retain(|size| is_visible(&size.datacenter, &size.service));
+    answers.overload.take_if(|overload| !is_visible(&overload.datacenter, service));
+    let pending = &mut answers.pending_return;
+    pending.take_if(|pending| !pending.incomplete.iter().all(|dc| is_visible(dc, service)));
+    has_hidden
 }
 
 impl ServiceForecast {
@@ -246,7 +274,7 @@ fn unused_scopes(view: &FederationView, used: &[FailoverSubject]) -> Vec<Failove
 
 /// Returns whether the forecast of the `whole` service does not hold for a lookup: it goes to other datacenters, or its
 /// scope has other shares or waits, or has other instances that a loss would make take over.
-fn differs(subject: &FailoverSubject, lookup: &Answers, whole: &Answers) -> bool {
+pub(super) fn differs(subject: &FailoverSubject, lookup: &Answers, whole: &Answers) -> bool {
     let is_scoped = subject
         .as_service()
         .is_some_and(|service| service.filter.is_some() || service.target.subset.is_some());

@@ -11,7 +11,7 @@ use state::{catalog::FoldedKey, failovers::FailoverTable, sizes::LookupScope};
 use tokio::task::coop::consume_budget;
 use topology::Datacenter;
 use tracing::info;
-use wan_federation::health::timeline::{EventSummary, TimelineEventKind, TimelineNote};
+use wan_federation::health::timeline::{EventFacts, EventSummary, TimelineEventKind, TimelineNote};
 
 use crate::{
     failover::{
@@ -226,6 +226,11 @@ fn is_first_instance(before: &FederationView, service: &FoldedKey, decision: &De
 }
 
 impl Move {
+    /// Returns the datacenters that have lost lookups.
+    fn sources(&self) -> impl Iterator<Item = Datacenter> {
+        self.causes.iter().filter(|_| self.percent > 0).map(|(dc, _)| dc.clone())
+    }
+
     fn of(view: &FederationView, scope: String, decision: &Decision) -> Self {
         let name = |(target, share): (&FailoverTarget, f64)| match percent(share) {
             100 => target.name(view.home()).to_string(),
@@ -282,19 +287,21 @@ fn notes(home: &Datacenter, events: &[(FoldedKey, Move)]) -> Vec<TimelineNote> {
         let text = format!("lookups of {service} {moved}");
         let summary = "lookups of a service have moved".to_owned();
         let summary = Some(EventSummary { text: summary, service: Some(service.to_string()) });
+        let title = format!("lookups of {service} {}", moved.answer);
         notes.push(TimelineNote {
             summary,
+            facts: EventFacts { title, health: None, moved_from: Some(moved.sources().collect()) },
             ..TimelineNote::new(home, TimelineEventKind::Effect, text)
         });
     }
 
-    let mut by_reason: BTreeMap<Reason, (u8, Vec<&str>)> = BTreeMap::new();
+    let mut by_reason: BTreeMap<Reason, Vec<(&str, &Move)>> = BTreeMap::new();
     for (service, moved) in shared {
-        let (highest, names) = by_reason.entry(moved.reason).or_default();
-        *highest = moved.percent.max(*highest);
-        names.push(service);
+        by_reason.entry(moved.reason).or_default().push((service, moved));
     }
-    for (reason, (highest, names)) in by_reason {
+    for (reason, moves) in by_reason {
+        let names = Vec::from_iter(moves.iter().map(|(service, _)| *service));
+        let highest = moves.iter().map(|(_, moved)| moved.percent).max().unwrap_or(0);
         let services = if names.len() == 1 { "service" } else { "services" };
         let what = match highest {
             0 if reason <= Reason::NotRegistered => "have returned".to_owned(),
@@ -303,7 +310,9 @@ fn notes(home: &Datacenter, events: &[(FoldedKey, Move)]) -> Vec<TimelineNote> {
         };
         let text = format!("lookups of {} more {services} {what}", names.len());
         let details = format!(" ({})", names.join(", "));
-        notes.push(TimelineNote::with_details(home, TimelineEventKind::Effect, text, &details));
+        let mut note = TimelineNote::with_details(home, TimelineEventKind::Effect, text, &details);
+        note.facts.moved_from = Some(moves.iter().flat_map(|(_, moved)| moved.sources()).collect());
+        notes.push(note);
     }
     notes
 }

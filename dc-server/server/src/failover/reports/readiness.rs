@@ -15,6 +15,7 @@
 //! The load of services is not guessed: a finding states up to which percentage of use the
 //! remaining instances are enough. Readiness never decides whether lookups fail over.
 
+pub(crate) mod cache;
 mod callers;
 mod capacity;
 mod egress;

@@ -183,7 +183,9 @@ impl Announcements {
                 }
                 _ => format!(" ({})", services.join(", ")),
             };
-            let note = TimelineNote::with_details(dc, TimelineEventKind::Effect, text, &details);
+            let mut note =
+                TimelineNote::with_details(dc, TimelineEventKind::Effect, text, &details);
+            note.facts.moved_from = Some([dc.clone()].into());
             // Fails only when the server stops.
             let _stopped = federation.record(note).await;
         }

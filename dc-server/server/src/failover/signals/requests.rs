@@ -238,6 +238,15 @@ impl SignalRequests {
             .collect()
     }
 
+    /// Returns the rates of this server that are high, or that move lookups. Only the leader has any.
+    pub(crate) fn notable_rates(&self, access: &RequestAccess) -> ErrorRates {
+        let mut rates =
+            if self.context.raft.is_leader() { self.local_rates(None) } else { Vec::new() };
+        rates.retain(|rate| rate.is_high() || rate.action.is_some());
+        rates.retain(|rate| access.may_read_service(&rate.datacenter, &rate.service));
+        ErrorRates { window_seconds: STATUS_WINDOW.as_secs(), rates, unknown: Vec::new() }
+    }
+
     async fn error_rates(
         &self,
         request: &RpcRequest,

@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use expect_test::expect;
 use topology::{NodeId, NodeRole, member::CLUSTER_TAG};
-use transport::error::ConnectError;
 use wan_federation::{
     DatacenterHealth, HealthVerdict, Heartbeat,
     health::matrix::{MatrixCell, MatrixRow, ReportedRow},
@@ -89,6 +88,7 @@ fn report() -> FederationReport {
         refused_servers: vec![(8, rival())],
         rejections: BTreeMap::new(),
         has_joined_all: false,
+        rejected_certificates: Default::default(),
         failed_joins: BTreeMap::from([("wan.example:8302".to_owned(), "timed out".to_owned())]),
         matrix: Arc::new(Matrix { rows: BTreeMap::from([(dc1.clone(), reported)]) }),
         row_ages: BTreeMap::from([(dc1, Duration::from_secs(3))]),
@@ -172,18 +172,4 @@ fn a_datacenter_without_a_leader_is_leaderless() {
     let status = serde_json::to_value(overview(&profile(), &home, &report(), &mirrored())).unwrap();
     assert_eq!(status["Datacenters"][0]["Health"], "leaderless");
     assert_eq!(status["Datacenters"][0]["Evidence"], "a1 knows no leader");
-}
-
-#[test]
-fn a_rejected_certificate_is_recognized_in_the_evidence() {
-    let has_certificate_error = |error: ConnectError| {
-        let status =
-            DatacenterStatus { evidence: error.to_string(), ..DatacenterStatus::default() };
-        status.has_certificate_error()
-    };
-    let addr = profile().addr;
-
-    assert!(has_certificate_error(ConnectError::PeerRejected { addr, reason: "expired".into() }));
-    assert!(has_certificate_error(ConnectError::RejectedByPeer { addr, reason: "expired".into() }));
-    assert!(!has_certificate_error(ConnectError::OtherProtocol { addr }));
 }

@@ -433,11 +433,13 @@ fn operations() -> impl Strategy<Value = Operation> {
 fn federation_operations() -> impl Strategy<Value = Operation> {
     prop_oneof![
         proptest::option::of("[a-z]{1,9}").prop_map(|about| Operation::FederationTimeline {
+            latest: None,
             about: about.map(|dc| Datacenter::new(dc).unwrap()),
             scope: operation::FederationScope::Datacenter,
         }),
         (proptest::option::of("[a-z]{1,9}"), 100..1000_u32).prop_map(|(name, overload_percent)| {
             Operation::FailoverExplain(operation::FailoverExplain {
+                services: Vec::new(),
                 service: name.as_deref().map(Into::into),
                 lost: name.iter().map(|dc| Datacenter::new(dc).unwrap()).collect(),
                 overload_percent,

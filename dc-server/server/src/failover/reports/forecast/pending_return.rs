@@ -145,7 +145,10 @@ mod tests {
     use state::failovers::ServiceFailover;
 
     use super::*;
-    use crate::failover::{fixture::TestFederation, reports::forecast::forecast};
+    use crate::failover::{
+        fixture::TestFederation,
+        reports::forecast::{Services, forecast},
+    };
 
     #[test]
     fn only_a_manual_return_to_a_recovered_target_needs_an_operator() {
@@ -164,7 +167,7 @@ mod tests {
             let failover = ServiceFailover { ceilings, ..Default::default() };
             federation.store_failover(1, "web", failover);
 
-            let answer = json!(forecast(&federation.views()[0], None, &[], &[]).unwrap());
+            let answer = json!(forecast(&federation.views()[0], Services::All, &[], &[]).unwrap());
             let pending = &answer["Services"][0]["PendingReturn"];
             assert!(pending.is_object(), "{answer}");
             assert_eq!(pending["NeedsOperator"].as_bool().unwrap_or(false), expected, "{pending}");

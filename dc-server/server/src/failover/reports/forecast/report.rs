@@ -86,7 +86,11 @@ fn with_outcome(report: ServiceReport, overload: f64, only_in_lost: bool) -> Opt
     Some(ServiceReport { outcome, load, ..report })
 }
 
-fn outcome(datacenter: &Datacenter, answers: &Answers, lost: &[Datacenter]) -> LookupOutcome {
+pub(crate) fn outcome(
+    datacenter: &Datacenter,
+    answers: &Answers,
+    lost: &[Datacenter],
+) -> LookupOutcome {
     match &*answers.then {
         _ if lost.contains(datacenter) => LookupOutcome::Lost,
         [] => LookupOutcome::Nowhere,

@@ -15,10 +15,11 @@
 use std::{cmp::Reverse, time::Duration};
 
 use answers::forecast::{FailingCheck, Shortage, ShortageCause};
-use api::catalog::{CONSUL_SERVICE, CheckStatus, fold};
+use api::catalog::{
+    CONSUL_SERVICE, CheckStatus, HealthCheck, NODE_MAINTENANCE, SERVICE_MAINTENANCE, fold,
+};
 use state::failovers::CeilingCause;
 
-use super::DatacenterForecast;
 use crate::failover::{
     decision::{
         Decision,
@@ -88,12 +89,12 @@ fn count_missing(Candidate { status, size, is_declared, stored, .. }: &Candidate
 }
 
 /// Corrects the causes by how long the shortages have lasted at `now`, the time since the start of the server.
-pub(crate) fn apply_history(
-    forecast: &mut DatacenterForecast,
+pub(crate) fn apply_history<'a>(
+    shortages: impl Iterator<Item = &'a mut Shortage>,
     view: &FederationView,
     now: Duration,
 ) {
-    for shortage in shortages(forecast) {
+    for shortage in shortages {
         let dc = &shortage.datacenter;
         let service = fold(&shortage.service);
         let Some(entry) = view.counts().get(dc, &service) else { continue };
@@ -115,11 +116,14 @@ pub(crate) fn apply_history(
 }
 
 /// Adds failing checks to the failures in the callers' own datacenter.
-pub(crate) fn name_checks(forecast: &mut DatacenterForecast, view: &FederationView) {
+pub(crate) fn name_checks<'a>(
+    shortages: impl Iterator<Item = &'a mut Shortage>,
+    view: &FederationView,
+) {
     let is_local_failure = |shortage: &&mut Shortage| {
         shortage.cause == ShortageCause::Failure && shortage.datacenter == *view.home()
     };
-    for shortage in shortages(forecast).filter(is_local_failure) {
+    for shortage in shortages.filter(is_local_failure) {
         let mut failing = Vec::new();
         for (host, instance) in view.rules().catalog().instances(&shortage.service) {
             let mut checks = host.own_checks().chain(host.checks_of(instance));
@@ -127,21 +131,25 @@ pub(crate) fn name_checks(forecast: &mut DatacenterForecast, view: &FederationVi
             let check =
                 check.filter(|check| !check.is_starting || shortage.missing >= shortage.unhealthy);
             let node = &host.node().value.name;
-            failing.extend(check.map(|check| (Reverse(check.modify_index), node, &check.value.id)));
+            failing.extend(check.map(|check| {
+                let HealthCheck { id, notes, .. } = &check.value;
+                let is_maintenance =
+                    **id == *NODE_MAINTENANCE || id.starts_with(SERVICE_MAINTENANCE);
+                (Reverse(check.modify_index), node, id, is_maintenance.then_some(notes))
+            }));
         }
         failing.sort_unstable();
         failing.dedup();
 
         let latest = failing.into_iter().take(CHECKS_MAX);
         shortage.checks = latest
-            .map(|(_, node, check)| FailingCheck { node: node.clone(), check: check.clone() })
+            .map(|(_, node, check, reason)| FailingCheck {
+                node: node.clone(),
+                check: check.clone(),
+                maintenance: reason.cloned(),
+            })
             .collect();
     }
-}
-
-fn shortages(forecast: &mut DatacenterForecast) -> impl Iterator<Item = &mut Shortage> {
-    let all = forecast.services.iter_mut().chain(&mut forecast.lookups);
-    all.flat_map(|lookup| &mut lookup.answers.shortages)
 }
 
 #[cfg(test)]
@@ -159,7 +167,7 @@ mod tests {
             view::Observations,
         },
         fixture::TestFederation,
-        reports::forecast::forecast,
+        reports::forecast::{Services, forecast},
     };
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -195,9 +203,9 @@ mod tests {
             let counts = self.writer.counts.clone();
             let observations = Arc::new(Observations { counts, ..Observations::default() });
             let view = self.federation.views().remove(0).with_observations(observations);
-            let mut forecast = forecast(&view, None, &[], &[]).unwrap();
-            apply_history(&mut forecast, &view, now);
-            name_checks(&mut forecast, &view);
+            let mut forecast = forecast(&view, Services::All, &[], &[]).unwrap();
+            apply_history(forecast.shortages(), &view, now);
+            name_checks(forecast.shortages(), &view);
             forecast.services.remove(0).answers.shortages.into_iter().next()
         }
 
@@ -215,7 +223,10 @@ mod tests {
         let shortage = server.shortage(SECOND).unwrap();
         assert_eq!((shortage.cause, shortage.missing), (ShortageCause::Failure, 9));
         assert_eq!(shortage.checks.len(), CHECKS_MAX);
-        assert_eq!(shortage.checks[0], FailingCheck { node: "web-a-9".into(), check: "up".into() });
+        assert_eq!(
+            shortage.checks[0],
+            FailingCheck { node: "web-a-9".into(), check: "up".into(), maintenance: None }
+        );
     }
 
     #[tokio::test]

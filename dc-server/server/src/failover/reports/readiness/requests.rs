@@ -3,7 +3,6 @@
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
     sync::Arc,
-    time::Duration,
 };
 
 use answers::{forecast::FailoverReport, readiness::Readiness};
@@ -15,7 +14,6 @@ use api::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 use host::blocking::in_place;
-use parking_lot::Mutex;
 use state::{
     config_entries::ConfigEntryTable, record_table::changes::ChangeTime, view::CurrentState,
 };
@@ -36,10 +34,12 @@ use crate::{
         callers::hidden_names::hide_in_callers,
         reports::{
             explain::ForecastRequests,
-            forecast::{AvailableWeights, available_weights},
+            forecast::{AvailableWeights, Services, available_weights},
             readiness::{
                 EgressPolicies, Finding, MeasuredUse, OtherDatacenter, ReadinessFacts,
-                ReadinessReport, egress,
+                ReadinessReport,
+                cache::{REPORT_LIFE, ReportCache},
+                egress,
                 hidden_names::{hide, hide_in_findings},
                 utilization,
             },
@@ -47,10 +47,6 @@ use crate::{
         usage::requests::{UsageByDatacenter, UsageRequests, traffic_to},
     },
 };
-
-/// How long the list of all readiness reports is cached, and how often blocking queries check for a
-/// change. A request for one datacenter does not use the cache.
-const REPORT_LIFE: Duration = Duration::from_secs(10);
 
 /// Number of datacenters that are examined at the same time.
 const PARALLEL_REPORTS: usize = 8;
@@ -78,9 +74,8 @@ pub struct ReadinessRequests {
     pub(crate) failover: Arc<Failover>,
     pub(crate) usage: Arc<UsageRequests>,
     pub(crate) forecasts: Arc<ForecastRequests>,
-    /// The cached reports about all datacenters, and when they were last renewed. An operator's
-    /// change of a drain clears them, but only on the server that handles the request.
-    pub(crate) cached: Mutex<Option<(Instant, Vec<ReadinessReport>)>>,
+    /// An operator's change of a drain clears it, but only on the server that handles the request.
+    pub(crate) cached: ReportCache<Vec<ReadinessReport>>,
 }
 
 impl ReadinessRequests {
@@ -90,18 +85,21 @@ impl ReadinessRequests {
         &self,
         request: &RpcRequest,
         dc: Option<&Datacenter>,
+        findings_max: Option<usize>,
         authorizer: &Arc<Authorizer>,
     ) -> Result<Answer, RpcError> {
         let access = self.context.request_access(request, authorizer);
         let waits = self.context.wait_deadline(request);
         loop {
-            let mut reports = match dc {
+            let complete = match dc {
                 Some(dc) => {
                     let facts = self.federation_facts(request).await?;
-                    vec![self.readiness_report(request, dc, &facts).await?]
+                    Arc::new(vec![self.readiness_report(request, dc, &facts).await?])
                 }
-                None => self.all_reports(request).await?,
+                None => self.cached.get(self.all_reports(request)).await?,
             };
+            let shorten = |report: &ReadinessReport| report.with_first_findings(findings_max);
+            let mut reports = Vec::from_iter(complete.iter().map(shorten));
 
             for ReadinessReport { datacenter, findings, practised, .. } in &mut reports {
                 hide_in_findings(datacenter, findings, &access);
@@ -124,13 +122,7 @@ impl ReadinessRequests {
         }
     }
 
-    /// Returns the reports about all datacenters. They are cached for [`REPORT_LIFE`], because the web UI
-    /// asks often.
     async fn all_reports(&self, request: &RpcRequest) -> Result<Vec<ReadinessReport>, RpcError> {
-        if let Some(reports) = self.recent_reports() {
-            return Ok(reports);
-        }
-
         let datacenters = self.context.require_federation()?.datacenters();
         let facts = self.federation_facts(request).await?;
         let report = |(dc, _)| {
@@ -139,31 +131,12 @@ impl ReadinessRequests {
         };
 
         let reports = stream::iter(datacenters).map(report).buffered(PARALLEL_REPORTS);
-        let reports: Vec<ReadinessReport> = reports.try_collect().await?;
-        *self.cached.lock() = Some((Instant::now(), reports.clone()));
-        Ok(reports)
-    }
-
-    /// Returns the cached reports about all datacenters; `None` if there are none or they are too old, and
-    /// the caller must renew them. Old reports count as fresh again meanwhile, so that only one request does
-    /// that work.
-    fn recent_reports(&self) -> Option<Vec<ReadinessReport>> {
-        let mut recent = self.cached.lock();
-        let (when, reports) = recent.as_mut()?;
-        if when.elapsed() < REPORT_LIFE {
-            return Some(reports.clone());
-        }
-        *when = Instant::now();
-        None
-    }
-
-    /// Discards the cached reports, so that the next request sees a change at once.
-    pub(crate) fn clear_cache(&self) {
-        *self.cached.lock() = None;
+        reports.try_collect().await
     }
 
     pub(super) async fn own_readiness(&self) -> Result<Readiness, RpcError> {
-        let request = self.forecasts.forecast_request(Operation::Readiness { dc: None });
+        let request =
+            self.forecasts.forecast_request(Operation::Readiness { dc: None, findings: None });
         let facts = self.federation_facts(&request).await?;
         Ok(self.readiness_report(&request, &self.context.home, &facts).await?.ready)
     }
@@ -174,7 +147,7 @@ impl ReadinessRequests {
         dc: &Datacenter,
         facts: &Arc<FederationFacts>,
     ) -> Result<ReadinessReport, RpcError> {
-        let forecast = self.forecasts.loss_report(request, dc).await?;
+        let forecast = self.forecasts.loss_report(request, dc, &[]).await?;
         let gathered = self.gather(dc, forecast.into(), facts.clone());
         let facts = self.readiness_facts(dc, &gathered);
         let mut report = in_place(|| super::evaluate(&facts, self.context.unix_time_ms()));
@@ -197,7 +170,7 @@ impl ReadinessRequests {
         let view = self.failover.view();
         let measured_use = in_place(|| utilization::measured_use(&view));
         let egress_policies = in_place(|| egress::policies(&view));
-        let weights = in_place(|| available_weights(&view, None))?;
+        let weights = in_place(|| available_weights(&view, Services::All))?;
         Ok(Arc::new(FederationFacts { weights, measured_use, egress_policies, usage, stretched }))
     }
 
@@ -367,7 +340,7 @@ mod tests {
     #[test]
     fn missing_servers_beside_the_datacenter_do_not_hide_a_drain() {
         let health = DatacenterHealth::Degraded(Degradation::Partial);
-        let verdict = HealthVerdict { health, since: Duration::ZERO, evidence: "2 of 3".into() };
+        let verdict = HealthVerdict { health, since: std::time::Duration::ZERO, evidence: "2 of 3".into() };
         assert_eq!(problem(&verdict, None, true), None);
         assert_eq!(problem(&verdict, Some(DrainState::Drained), true).unwrap(), "is in a drain");
         assert!(problem(&verdict, None, false).unwrap().ends_with(": 2 of 3"));

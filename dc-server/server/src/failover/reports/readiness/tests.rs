@@ -8,7 +8,7 @@ use crate::failover::{
     drain::objections::objections,
     facts::subject::FailoverSubject,
     fixture::{TestFederation, dc, tagged},
-    reports::forecast::{available_weights, forecast, report::report},
+    reports::forecast::{Services, available_weights, forecast, report::report},
 };
 
 /// The loss of dc2.
@@ -56,9 +56,9 @@ impl Federation {
         let views = self.federation.views();
         let lost = [dc(2)];
         let callers = views.iter().map(|view| {
-            forecast(&view.assume_drained(&self.drained), None, &self.used, &lost).unwrap()
+            forecast(&view.assume_drained(&self.drained), Services::All, &self.used, &lost).unwrap()
         });
-        let weights = available_weights(&views[0], None).unwrap();
+        let weights = available_weights(&views[0], Services::All).unwrap();
         let measurement = |percent: u8| super::utilization::Measurement {
             percent: Some(percent.into()),
             missing: self.missing_values,

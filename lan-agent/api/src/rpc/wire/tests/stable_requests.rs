@@ -154,8 +154,11 @@ fn feed_encoding_is_stable() {
 fn federation_encoding_is_stable() {
     let dc = Datacenter::new("dc2").unwrap();
     let about = Some(dc.clone());
-    let timeline =
-        Operation::FederationTimeline { about, scope: operation::FederationScope::Datacenter };
+    let timeline = Operation::FederationTimeline {
+        latest: None,
+        about,
+        scope: operation::FederationScope::Datacenter,
+    };
     let remove =
         Operation::FederationRemove { dc: dc.clone(), mode: operation::RemovalMode::IfGone };
     let promote = Operation::FederationPromote { force: true };
@@ -265,6 +268,7 @@ fn union_and_failover_encoding_is_stable() {
     let union =
         UnionLookup { datacenters: vec![dc.clone()], lookup, seen: [(dc.clone(), 7)].into() };
     let explain = operation::FailoverExplain {
+        services: Vec::new(),
         service: Some("web".into()),
         lost: vec![dc],
         overload_percent: 200,

@@ -1,18 +1,19 @@
-//! Advice for problems that only other datacenters see on their links.
+//! Findings for problems that only other datacenters see on their links.
 
 use std::collections::BTreeSet;
 
-use answers::status::{DatacenterStatus, Health};
-use maud::html;
+use answers::{
+    report::StatusReport,
+    status::{DatacenterStatus, Health},
+};
 
-use super::{Advice, Severity, traffic_from};
-use crate::{situation::Situation, status::is_reachable};
+use crate::{Finding, Step, facts::is_reachable, lookups::traffic_from};
 
 /// Datacenters notice the return of another one at different times. For this long, their disagreement is no failed link.
 const AGREEMENT_SECONDS: f64 = 10.0;
 
-pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
-    let status = situation.status;
+pub(crate) fn find(report: &StatusReport) -> Vec<Finding> {
+    let status = &report.status;
     let mut failed = BTreeSet::new();
     let mut degraded = Vec::new();
     for dc in status.datacenters.iter().filter(|dc| is_steadily_reachable(dc)) {
@@ -24,11 +25,11 @@ pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
                 Some(Health::Lost | Health::OneWay) if !dc.own => {
                     failed.insert((from.min(&dc.name), from.max(&dc.name)));
                 }
-                // If either end is not healthy, its own advice covers the link.
+                // If either end is not healthy, its own finding covers the link.
                 Some(_) | None => {
                     if [dc, observer].iter().all(|end| *end.effective_health() == Health::Healthy) {
                         degraded.push(describe_degraded(
-                            situation,
+                            report,
                             from,
                             &dc.name,
                             cell.health.as_str(),
@@ -38,7 +39,7 @@ pub(super) fn advise(situation: &Situation<'_>) -> Vec<Advice> {
             }
         }
     }
-    let failed = failed.into_iter().map(|(one, other)| describe_failed(situation, one, other));
+    let failed = failed.into_iter().map(|(one, other)| describe_failed(report, one, other));
     failed.chain(degraded).collect()
 }
 
@@ -49,26 +50,33 @@ fn is_steadily_reachable(dc: &DatacenterStatus) -> bool {
     is_reachable(dc.effective_health()) && up > 0 && !is_recent
 }
 
-fn describe_failed(situation: &Situation<'_>, one: &str, other: &str) -> Advice {
-    Advice {
-        severity: Severity::Warning,
-        services: Vec::new(),
+fn describe_failed(report: &StatusReport, one: &str, other: &str) -> Finding {
+    let own = &report.status.datacenter;
+    Finding {
+        code: "link-failed",
         title: format!("The link between {one} and {other} has failed"),
-        evidence: html! { (situation.status.datacenter) " reaches both datacenters, but at least one of them cannot reach the other." },
-        affected: html! { "Requests between " (one) " and " (other) ". Servers relay their own requests through other datacenters." },
-        traffic: traffic_from(situation, &[one, other]),
-        action: html! { b { "Check the network between " (one) " and " (other) " (UDP port 8302)." } },
+        evidence: vec![format!(
+            "{own} reaches both datacenters, but at least one of them cannot reach the other."
+        )],
+        affected: vec![format!(
+            "Requests between {one} and {other}. Servers relay their own requests through other datacenters."
+        )],
+        traffic: traffic_from(report, &[one, other]),
+        action: vec![Step::say(format!(
+            "Check the network between {one} and {other} (UDP port 8302)."
+        ))],
+        ..Finding::default()
     }
 }
 
-fn describe_degraded(situation: &Situation<'_>, from: &str, to: &str, health: &str) -> Advice {
-    Advice {
-        severity: Severity::Warning,
-        services: Vec::new(),
+fn describe_degraded(report: &StatusReport, from: &str, to: &str, health: &str) -> Finding {
+    Finding {
+        code: "link-degraded",
         title: format!("{from} sees {to} as {health}"),
-        evidence: html! { "Both datacenters look healthy from " (situation.status.datacenter) "." },
-        affected: html! { "Requests and failovers from " (from) " to " (to) "." },
-        traffic: traffic_from(situation, &[to]),
-        action: html! { b { "Run " code { "causeway status" } " in " (from) "," } " which has the evidence." },
+        evidence: vec![format!("Both datacenters look healthy from {}.", report.status.datacenter)],
+        affected: vec![format!("Requests and failovers from {from} to {to}.")],
+        traffic: traffic_from(report, &[to]),
+        action: vec![Step::run(format!("For the evidence, run in {from}"), "causeway status")],
+        ..Finding::default()
     }
 }

@@ -1,74 +1,89 @@
 //! Sorts everything that the servers say about a lookup into normal, planned and problems.
 //!
-//! A finding without a [`Cause`] is normal, or has its own advice, such as a drain or a datacenter that is not healthy.
+//! A state without a [`Cause`] is normal, or has its own finding, such as a drain, a service that is down, or a datacenter
+//! that is not healthy.
 
 use answers::{
     forecast::{Answers, LookupOutcome, Reason, Shortage, ShortageCause, UnconfirmedInstances},
+    report::{LookupReport, StatusReport},
     status::Health,
 };
 
-use crate::{error_rates::is_high, failover::Lookups, situation::Situation};
+use crate::{down::is_down, facts::Facts, lookups::last_resort};
 
-/// The most urgent first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Cause {
-    NoInstance,
-    /// The callers get unconfirmed instances, because there are no others.
-    LastResort,
-    Errors,
-    BlockedPath,
-    ChecksIgnored,
-    /// Instances have failed, and lookups have moved or should move.
-    TooFewHealthy,
-    /// Instances have failed, and the remaining ones get their lookups.
-    FailedInstances,
-    Unconfirmed,
-    /// The callers avoid a datacenter that this agent considers healthy.
-    Connection,
-    /// The callers prefer a datacenter that has left without a drain.
-    Left,
-    /// The policy has `Return = "manual"`, and nobody has permitted the return.
-    ManualReturn,
-    Overload,
-    /// Instances are missing, but the lookups stay because a move would overload the datacenter.
-    AvoidedOverload,
-    /// The servers give a reason or an outcome for which this version has no advice.
-    Unexplained,
-    /// Some instances are missing, but no longer than a restart takes.
-    Restart,
-    /// Lookups have moved while instances start, or after they were deregistered.
-    Deployment,
-    /// Instances are unconfirmed just after a restart of the servers.
-    Confirmation,
-    /// The hold-down time or the steps of a return.
-    Waiting,
+primitives::named_enum! {
+    /// The most urgent first. The names are the codes of the findings.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Cause {
+        /// The service has no healthy instance, but nobody has asked for it lately.
+        NoInstance = "no-instance",
+        /// The callers get unconfirmed instances, because there are no others.
+        LastResort = "last-resort",
+        Errors = "errors",
+        BlockedPath = "blocked-path",
+        ChecksIgnored = "checks-ignored",
+        /// Instances have failed, and lookups have moved or should move.
+        TooFewHealthy = "too-few-healthy",
+        /// Instances have failed, and the remaining ones get their lookups.
+        FailedInstances = "failed-instances",
+        Unconfirmed = "unconfirmed",
+        /// The callers avoid a datacenter that this agent considers healthy.
+        Connection = "target-avoided",
+        /// The callers prefer a datacenter that has left without a drain.
+        Left = "target-left",
+        /// The policy has `Return = "manual"`, and nobody has permitted the return.
+        ManualReturn = "manual-return",
+        Overload = "overload",
+        /// Instances are missing, but the lookups stay because a move would overload the datacenter.
+        AvoidedOverload = "avoided-overload",
+        /// The servers give a reason or an outcome that this version does not know.
+        Unexplained = "unexplained-lookups",
+        /// Some instances are missing, but no longer than a restart takes.
+        Restart = "restart",
+        /// Lookups have moved while instances start, or after they were deregistered.
+        Deployment = "deployment",
+        /// Instances are unconfirmed just after a restart of the servers.
+        Confirmation = "confirmation",
+        /// The hold-down time or the steps of a return.
+        Waiting = "returning",
+    }
 }
 
-/// Returns the causes from which the lookups suffer, each with its datacenter.
-pub(super) fn find<'a>(
-    situation: &'a Situation<'_>,
-    lookups: Lookups<'a>,
+impl Cause {
+    /// Tells whether the state only matters to callers that exist.
+    fn needs_callers(self) -> bool {
+        matches!(self, Self::Overload | Self::AvoidedOverload | Self::Deployment | Self::Waiting)
+    }
+}
+
+/// Returns the causes from which a lookup suffers, each with its datacenter.
+pub(crate) fn find<'a>(
+    report: &'a StatusReport,
+    lookup: &'a LookupReport,
 ) -> Vec<(Cause, &'a str)> {
-    let caller = lookups.caller;
+    let caller = &lookup.caller;
     let own = caller.datacenter.as_str();
-    let mut causes = match caller.outcome {
-        LookupOutcome::Own | LookupOutcome::Elsewhere => of_answered(situation, lookups),
-        LookupOutcome::Nowhere => match lookups.last_resort() {
-            Some(dc) => vec![(Cause::LastResort, dc)],
-            None => vec![(Cause::NoInstance, own)],
-        },
-        LookupOutcome::Lost => Vec::new(),
+    let mut causes = match (caller.outcome, last_resort(&caller.answers)) {
+        _ if is_down(report, lookup) => return Vec::new(),
+        (LookupOutcome::Own | LookupOutcome::Elsewhere, _) => of_answered(report, lookup),
+        (LookupOutcome::Nowhere, Some(dc)) if lookup.asked => vec![(Cause::LastResort, dc)],
+        (LookupOutcome::Nowhere, Some(dc)) if dc == own => vec![(Cause::Unconfirmed, dc)],
+        // The state of another datacenter has its own finding, and a drain permits stopping the instances.
+        (LookupOutcome::Nowhere, _) if caller.answers.shortage_in(own).is_none() => Vec::new(),
+        (LookupOutcome::Nowhere, _) => vec![(Cause::NoInstance, own)],
+        (LookupOutcome::Lost, _) => Vec::new(),
         // Only the forecast of a loss calls the outcome of callers overloaded.
-        LookupOutcome::Overloaded | LookupOutcome::Unknown => vec![(Cause::Unexplained, own)],
+        (LookupOutcome::Overloaded | LookupOutcome::Unknown, _) => vec![(Cause::Unexplained, own)],
     };
     causes.extend(of_overload(&caller.answers));
+    causes.retain(|(cause, _)| lookup.asked || !cause.needs_callers());
     causes.sort();
     causes.dedup();
     causes
 }
 
-fn of_answered<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(Cause, &'a str)> {
-    let Lookups { service, caller } = lookups;
+fn of_answered<'a>(report: &'a StatusReport, lookup: &'a LookupReport) -> Vec<(Cause, &'a str)> {
+    let LookupReport { service, caller, .. } = lookup;
     let answers = &caller.answers;
     let own = caller.datacenter.as_str();
     let mut causes = Vec::new();
@@ -76,10 +91,10 @@ fn of_answered<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(C
 
     for ceiling in &answers.ceilings {
         let dc = ceiling.datacenter.as_str();
-        add(of_reason(situation, answers, ceiling.reason, dc), dc);
+        add(of_reason(report, answers, ceiling.reason, dc), dc);
     }
     if answers.ceilings.iter().all(|ceiling| ceiling.reason != answers.reason) {
-        add(of_reason(situation, answers, answers.reason, own), own);
+        add(of_reason(report, answers, answers.reason, own), own);
     }
     if needs_operator(answers) {
         let waiting = answers.ceilings.iter().find(|ceiling| ceiling.reason == Reason::Waiting);
@@ -92,14 +107,14 @@ fn of_answered<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(C
         add(of_shortage(answers, shortage), shortage.datacenter.as_str());
     }
     for group in answers.unconfirmed.iter().filter(|it| matters(it.datacenter.as_str())) {
-        add(of_unconfirmed(situation, group), group.datacenter.as_str());
+        add(of_unconfirmed(report, group), group.datacenter.as_str());
     }
 
     for path in &answers.failed_paths {
         let dc = path.datacenter.as_str();
-        add(of_reason(situation, answers, Reason::PathFails, dc), dc);
+        add(of_reason(report, answers, Reason::PathFails, dc), dc);
     }
-    for rate in situation.errors.rates.iter().filter(|it| *it.service == *service && is_high(it)) {
+    for rate in report.errors.rates.iter().filter(|it| *it.service == **service && it.is_high()) {
         let dc = rate.datacenter.as_str();
         let is_reporter = rate.callers.as_ref().map(|callers| *callers == caller.datacenter);
         if is_reporter.unwrap_or_else(|| answers.uses(dc)) {
@@ -111,15 +126,10 @@ fn of_answered<'a>(situation: &'a Situation<'_>, lookups: Lookups<'a>) -> Vec<(C
 
 /// `dc` is the datacenter of a ceiling, or else that of the callers. If the servers also report the instances behind a reason,
 /// [`of_shortage`] and [`of_unconfirmed`] judge these instead.
-fn of_reason(
-    situation: &Situation<'_>,
-    answers: &Answers,
-    reason: Reason,
-    dc: &str,
-) -> Option<Cause> {
+fn of_reason(report: &StatusReport, answers: &Answers, reason: Reason, dc: &str) -> Option<Cause> {
     let has_details = !answers.shortages.is_empty() || !answers.unconfirmed.is_empty();
     let lack = (!has_details).then_some(Cause::TooFewHealthy);
-    let is_drained = |dc: &str| situation.drain(dc).is_some();
+    let is_drained = |dc: &str| report.drain(dc).is_some();
     let pending = answers.pending_return.as_ref();
 
     match reason {
@@ -133,17 +143,17 @@ fn of_reason(
         Reason::WouldOverload | Reason::Waiting => {
             let mut incomplete = pending.into_iter().flat_map(|pending| &pending.incomplete);
             let is_incomplete = incomplete.any(|other| other.as_str() == dc) && !is_drained(dc);
-            // The advice for the missing instances says what the return waits for.
+            // The finding for the missing instances says what the return waits for.
             if is_incomplete { lack } else { (!needs_operator(answers)).then_some(Cause::Waiting) }
         }
-        Reason::Unreachable | Reason::Degraded => match situation.status.health(dc).known() {
+        Reason::Unreachable | Reason::Degraded => match report.status.health(dc).known() {
             Some(Health::Healthy) => Some(Cause::Connection),
             Some(Health::Left) => (!is_drained(dc)).then_some(Cause::Left),
             // Every other health is a problem of the datacenter.
             Some(_) | None => None,
         },
         Reason::Unconfirmed => answers.unconfirmed.is_empty().then_some(Cause::Unconfirmed),
-        Reason::PathFails => (!is_lost(situation, dc)).then_some(Cause::BlockedPath),
+        Reason::PathFails => (!report.is_lost(dc)).then_some(Cause::BlockedPath),
         Reason::Errors => Some(Cause::Errors),
         Reason::ChecksIgnored => Some(Cause::ChecksIgnored),
         Reason::NoMirror | Reason::Unknown => Some(Cause::Unexplained),
@@ -163,12 +173,12 @@ fn of_shortage(answers: &Answers, shortage: &Shortage) -> Option<Cause> {
     }
 }
 
-fn of_unconfirmed(situation: &Situation<'_>, group: &UnconfirmedInstances) -> Option<Cause> {
+fn of_unconfirmed(report: &StatusReport, group: &UnconfirmedInstances) -> Option<Cause> {
     let cause = if group.expected { Cause::Confirmation } else { Cause::Unconfirmed };
-    (!is_lost(situation, group.datacenter.as_str())).then_some(cause)
+    (!report.is_lost(group.datacenter.as_str())).then_some(cause)
 }
 
-/// An overload has its own advice, because the advice for a drain or a failure does not mention the load.
+/// An overload has its own finding, because the finding for a drain or a failure does not mention the load.
 fn of_overload(answers: &Answers) -> Option<(Cause, &str)> {
     let overload = answers.overload.as_ref()?;
     let dc = overload.datacenter.as_str();
@@ -189,8 +199,4 @@ fn limit(answers: &Answers, dc: &str) -> Option<Reason> {
 
 fn needs_operator(answers: &Answers) -> bool {
     answers.pending_return.as_ref().is_some_and(|pending| pending.needs_operator)
-}
-
-fn is_lost(situation: &Situation<'_>, dc: &str) -> bool {
-    *situation.status.health(dc) == Health::Lost
 }

@@ -1,43 +1,16 @@
-//! `status`: the first screen of the web UI in a terminal. The crate `web-ui` finds the answers; this command only
-//! prints them.
+//! Prints findings in a terminal: a heading, and the answers beside their questions.
 
-use std::{io::Write, time::Duration};
+use findings::{
+    Finding, Note, Since, State, Step, Summary,
+    wording::{format_age, format_time},
+};
+use host::log::escape::escape;
 
-use anyhow::anyhow;
-use cli::{
-    CliCommand, FORMAT, Invocation,
+use crate::{
+    Invocation,
     document::Document,
     terminal::{Style, wrap},
 };
-use host::log::escape::escape;
-use time::OffsetDateTime;
-use tokio::{runtime::Runtime, time::sleep};
-use web_ui::summary::{Problem, State, Summary, SummaryReader};
-
-pub(super) const COMMAND: CliCommand = CliCommand {
-    name: "status",
-    about: "Show what is wrong, who is affected and what to do",
-    help: "Shows for each problem in any datacenter what is wrong, who is affected, where the\n\
-           traffic goes now and what to do, the most urgent first. Changes nothing. A lookup is\n\
-           an application's request for the addresses of a service.\n\n    \
-           $ % status\n    \
-           $ % status -watch\n\n\
-           Exits with 0 if all is healthy or as planned, with 2 if something is wrong, with 3 if\n\
-           the state is only partly known, and with 1 if the agent cannot be asked. With ACLs,\n\
-           the token needs operator:read, service:read and node:read.",
-    flags: cli::flags! {
-        "watch" => "Print the status again whenever it changes, until interrupted. JSON has one line for each status.",
-        FORMAT,
-    },
-    ..CliCommand::for_agent(run)
-};
-
-/// Exit codes, as for `federation ready`.
-const PROBLEM: u8 = 2;
-const INCOMPLETE: u8 = 3;
-
-/// Each status makes the servers forecast all services, so `-watch` asks no more often than an open web UI.
-const WATCH_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The column in which the answers begin.
 const INDENT: usize = 19;
@@ -50,88 +23,22 @@ const NO_BREAK_SPACE: &str = "\u{a0}";
 const DETAILS: &str = "`causeway federation status` (datacenters), `causeway failover status` (services), \
                        `causeway federation timeline` (events)";
 
-fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let is_json = call.wants_json()?;
-    let (runtime, connection) = call.client()?.into_parts();
-    let reader = SummaryReader::new(connection);
-    if call.args.is_set("watch") {
-        return watch(call, &runtime, &reader);
-    }
-
-    let summary = runtime.block_on(reader.read());
-    let summary = summary.map_err(|error| anyhow!("Error reading the status: {error}"))?;
-    call.exit_code = exit_code(summary.state);
-    if is_json {
-        return call.print_json(&serde_json::to_value(&summary)?);
-    }
-    let document = format_summary(&summary, answer_width(call));
-    call.show(document)
-}
-
-fn exit_code(state: State) -> u8 {
-    match state {
-        State::Healthy | State::Planned => 0,
-        State::Warning | State::Critical => PROBLEM,
-        State::Unknown => INCOMPLETE,
-    }
-}
-
-/// Continues after errors, because agents restart during an incident.
-fn watch(
-    call: &mut Invocation<'_>,
-    runtime: &Runtime,
-    reader: &SummaryReader,
-) -> anyhow::Result<()> {
-    let mut printed = None;
-    loop {
-        let summary = runtime.block_on(reader.read());
-        let (hour, minute, second) = OffsetDateTime::now_utc().to_hms();
-        let clock = format!("{hour:02}:{minute:02}:{second:02} UTC");
-
-        let news = Some(summary.clone().map(without_evidence));
-        if news != printed {
-            call.io.out.end_progress()?;
-            match &summary {
-                Ok(summary) if call.wants_json()? => call.print(serde_json::to_string(summary)?)?,
-                Ok(summary) => {
-                    let document = format_summary(summary, answer_width(call));
-                    call.show(Document::from(format!("--- {clock}\n")) + document + "\n")?;
-                }
-                Err(error) => writeln!(call.io.err, "{clock} Error reading the status: {error}")?,
-            }
-            printed = news;
-        }
-
-        call.io.out.progress(&format!("Last checked at {clock}. Press Ctrl-C to stop."))?;
-        runtime.block_on(async { sleep(WATCH_INTERVAL).await });
-    }
-}
-
-/// Removes what changes without being news: the evidence has ages and measurements, and any server may answer.
-fn without_evidence(mut summary: Summary) -> Summary {
-    summary.server.clear();
-    for problem in &mut summary.problems {
-        problem.evidence.clear();
-    }
-    summary
-}
-
 /// In a pipe, each paragraph is one line.
-fn answer_width(call: &Invocation<'_>) -> usize {
+pub(super) fn answer_width(call: &Invocation<'_>) -> usize {
     let terminal = call.io.out.terminal();
     terminal
         .map_or(usize::MAX, |terminal| terminal.width.saturating_sub(INDENT).max(ANSWER_WIDTH_MIN))
 }
 
-fn format_summary(summary: &Summary, width: usize) -> Document {
+pub(super) fn format_summary(summary: &Summary, width: usize) -> Document {
     let mut parts =
         Vec::from_iter(summary.problems.iter().map(|problem| format_problem(problem, width)));
     if summary.problems.is_empty() {
-        let mut all_clear = heading(summary.state, &summary.headline, width);
-        for fact in &summary.facts {
-            all_clear = all_clear + answer(&fact.subject, [fact.text.as_str()], width);
-        }
-        parts.push(all_clear);
+        parts.push(with_facts(
+            heading(summary.state, &summary.headline, width),
+            &summary.facts,
+            width,
+        ));
     }
 
     if !summary.missing.is_empty() {
@@ -149,16 +56,34 @@ fn format_summary(summary: &Summary, width: usize) -> Document {
             end = end + answer("Most urgent", [summary.headline.as_str()], width);
         }
         if !summary.problems.is_empty() {
-            end = end + answer("Details", [DETAILS], width);
+            end = with_facts(end, &summary.facts, width) + answer("Details", [DETAILS], width);
         }
         parts.push(end);
     }
     Document::paragraphs(parts)
 }
 
-fn format_problem(problem: &Problem, width: usize) -> Document {
+fn with_facts(above: Document, facts: &[Note], width: usize) -> Document {
+    facts.iter().fold(above, |above, fact| above + answer(&fact.subject, [&*fact.text], width))
+}
+
+fn format_problem(problem: &Finding, width: usize) -> Document {
+    format_answers(problem, &problem.answers(), width)
+}
+
+/// Only answers what is wrong, and what to do.
+pub(super) fn format_briefly(problem: &Finding, width: usize) -> Document {
+    format_answers(problem, &problem.answers()[..1], width)
+}
+
+fn format_answers(problem: &Finding, answers: &[(&str, &[String])], width: usize) -> Document {
     let mut document = heading(problem.state, &problem.title, width);
-    for (question, paragraphs) in problem.answers() {
+    if let Some(Since { time_ms, age }) = problem.since {
+        let since = format!("{} ago ({} UTC)", format_age(age), format_time(time_ms));
+        document = document + answer("Since", [&*since], width);
+    }
+    let steps = Vec::from_iter(problem.action.iter().map(Step::to_string));
+    for (question, paragraphs) in answers.iter().copied().chain([(Finding::ACTION, &*steps)]) {
         document = document + answer(question, paragraphs.iter().map(String::as_str), width);
     }
     document
@@ -201,23 +126,23 @@ fn wrap_around_commands(paragraph: &str, width: usize) -> Vec<String> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use expect_test::expect;
-    use web_ui::summary::Note;
 
     use super::*;
 
-    fn lost(evidence: &str) -> Summary {
-        let problem = Problem {
+    pub(in crate::status) fn lost(evidence: &str) -> Summary {
+        let problem = Finding {
             state: State::Critical,
             title: "dc2 is lost".to_owned(),
-            services: Vec::new(),
             evidence: vec![evidence.to_owned()],
             affected: vec!["All callers of db.".to_owned(), "Nobody else.".to_owned()],
             traffic: vec!["It goes to dc1.".to_owned()],
-            action: vec![
-                "If it will not come back, run `causeway federation remove dc2`.".to_owned(),
-            ],
+            action: vec![Step {
+                text: "If it will not come back, run".to_owned(),
+                command: Some("causeway federation remove dc2".to_owned()),
+            }],
+            ..Finding::default()
         };
         Summary {
             state: State::Critical,
@@ -254,17 +179,5 @@ mod tests {
             wrapped,
             "CRITICAL: Callers in dc1 find no healthy instance\nof the service web"
         );
-    }
-
-    #[test]
-    fn a_growing_age_is_no_news() {
-        assert_eq!(without_evidence(lost("7 s ago")), without_evidence(lost("10 s ago")));
-    }
-
-    #[test]
-    fn scripts_can_tell_problems_from_missing_facts() {
-        let states =
-            [State::Healthy, State::Planned, State::Warning, State::Critical, State::Unknown];
-        assert_eq!(states.map(exit_code), [0, 0, 2, 2, 3]);
     }
 }

@@ -73,6 +73,13 @@ pub enum ConnectError {
     ShuttingDown,
 }
 
+impl ConnectError {
+    /// Tells whether one side rejected the other's certificate.
+    pub(crate) fn is_rejection(&self) -> bool {
+        matches!(self, Self::PeerRejected { .. } | Self::RejectedByPeer { .. })
+    }
+}
+
 /// Why a call has no reply.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum CallError {

@@ -130,7 +130,7 @@ async fn require_permissions(http: &HttpClient, agent: &AgentEndpoint) -> Result
         .send(agent.http, Method::POST, "/v1/internal/acl/authorize", body, ANSWER_TIMEOUT)
         .await;
 
-    // Early versions lack this endpoint. The report then shows the requests that were denied.
+    // Without an answer, the report of the drill shows the requests that were denied.
     let checks: Vec<PermissionCheck> = answer.ok().and_then(|it| it.json()).unwrap_or_default();
     let denied = checks.iter().filter(|check| !check.allow);
     let denied =

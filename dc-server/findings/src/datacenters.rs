@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use answers::{
+    drain::DrainStatus,
     report::StatusReport,
     status::{DatacenterStatus, FederationStatus, Health},
 };
@@ -66,7 +67,7 @@ pub(crate) fn find(report: &StatusReport) -> Vec<Finding> {
     let mut problems = BTreeMap::<Problem, Vec<&DatacenterStatus>>::new();
     for dc in &report.status.datacenters {
         let found = match problem(report, dc) {
-            Some(Problem::Lost) if report.is_switched_off(&dc.name) => Some(Problem::SwitchedOff),
+            Some(Problem::Lost) if is_switched_off(report, &dc.name) => Some(Problem::SwitchedOff),
             // The finding about storage names the cause.
             Some(Problem::Leaderless) if !report.raft_failures(&dc.name).is_empty() => None,
             // The finding about servers names those that are still down.
@@ -82,10 +83,12 @@ pub(crate) fn find(report: &StatusReport) -> Vec<Finding> {
     groups.map(|group| group.describe()).collect()
 }
 
-/// Tells whether a datacenter is lost, and nothing points to the network or to a certificate instead.
-pub(crate) fn is_simply_lost(report: &StatusReport, name: &str) -> bool {
+/// Tells whether a datacenter was lost after the last step of its drain, and nothing points to the network or to a
+/// certificate instead. The finding for the loss then covers the drain.
+pub(crate) fn is_switched_off(report: &StatusReport, name: &str) -> bool {
     let dc = report.status.datacenters.iter().find(|dc| dc.name == name);
     dc.and_then(|dc| problem(report, dc)) == Some(Problem::Lost)
+        && report.drain(name).is_some_and(DrainStatus::permits_shutdown)
 }
 
 /// Returns a further sentence about a datacenter without a leader if other datacenters depend on it as their primary.

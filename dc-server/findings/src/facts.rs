@@ -11,7 +11,7 @@ use answers::{
 };
 use primitives::duration;
 
-use crate::{Since, datacenters};
+use crate::Since;
 
 pub trait Facts {
     /// Returns since when a datacenter has had its health; `None` for the local one. A loss counts from the earliest
@@ -28,9 +28,6 @@ pub trait Facts {
     fn drain(&self, dc: &str) -> Option<&DrainStatus>;
 
     fn is_lost(&self, dc: &str) -> bool;
-
-    /// Tells whether a datacenter was lost after the last step of its drain. The finding for the loss then covers the drain.
-    fn is_switched_off(&self, dc: &str) -> bool;
 
     /// Tells whether the report covers all services in all datacenters that are not lost.
     fn has_all_lookups(&self) -> bool;
@@ -69,11 +66,6 @@ impl Facts for StatusReport {
 
     fn is_lost(&self, dc: &str) -> bool {
         *self.status.health(dc) == Health::Lost
-    }
-
-    fn is_switched_off(&self, dc: &str) -> bool {
-        datacenters::is_simply_lost(self, dc)
-            && self.drain(dc).is_some_and(DrainStatus::permits_shutdown)
     }
 
     fn has_all_lookups(&self) -> bool {

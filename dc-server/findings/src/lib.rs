@@ -40,7 +40,6 @@ pub mod wording;
 use answers::{failure::Failure, report::StatusReport, status::Health};
 use serde::Serialize;
 
-use self::facts::Facts;
 pub use self::finding::{Finding, Since, State, Step, Topic};
 
 /// What a token needs for a complete status.
@@ -137,7 +136,10 @@ fn find_all(report: &StatusReport) -> Vec<Finding> {
     all.extend(warnings::find(report));
     all.extend(services::find(report));
     all.extend(policies::find(report));
-    let drains = report.drains.iter().filter(|drain| !report.is_switched_off(&drain.datacenter));
+    let drains = report
+        .drains
+        .iter()
+        .filter(|drain| !datacenters::is_switched_off(report, &drain.datacenter));
     all.extend(drains.map(|drain| drains::describe(report, drain)));
     all.extend(servers::two_voters(report));
     all.sort_by_key(|finding| finding.state);

@@ -120,7 +120,7 @@ fn destination(LookupReport { service, named, caller, .. }: &LookupReport) -> St
             .map(|(percent, dc)| format!(" That is {percent} % of the normal capacity of {dc}."));
         format!("{lookups} go to {targets}.{}", capacity.unwrap_or_default())
     } else if let Some(dc) = last_resort(answers) {
-        format!("{lookups} go to unconfirmed instances in {dc}.")
+        format!("{lookups} get the last known addresses in {dc}, which may be dead.")
     } else if let Some(dc) = named {
         format!("{lookups} only use {dc}, and find no healthy instance there.")
     } else {

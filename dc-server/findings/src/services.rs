@@ -124,7 +124,7 @@ impl<'a> Group<'a> {
         match self.cause {
             Cause::NoInstance => format!("{dc} has no healthy instance of {services}"),
             Cause::LastResort => {
-                format!("Callers in {sources} only get unconfirmed instances of {services}")
+                format!("Callers in {sources} only get the last known addresses of {services}")
             }
             Cause::Errors => format!("Requests to {services} in {dc} fail"),
             Cause::BlockedPath if !self.is_in_use() && !self.has_moved() => {

@@ -26,7 +26,8 @@ fn callers_are_served_through_warnings_restarts_and_a_drain() {
         let verdict = day::run(seed, &stories, &[None, Some(Incident::Drain(1))]);
         verdict.examples().iter().for_each(|violation| println!("{violation}\n"));
         assert!(verdict.violations.is_empty(), "the judge has found the stories above");
-        assert_eq!(verdict.never_checked(), [Property::NoMemory, Property::Signals]);
+        let left_to_long_days = [Property::DownShown, Property::NoMemory, Property::Signals];
+        assert_eq!(verdict.never_checked(), left_to_long_days);
 
         let flapping = verdict.statistics.flapping;
         assert!(

@@ -267,7 +267,7 @@ impl EndpointState {
                     );
                     return Ok(quic);
                 }
-                Ok((_, Err(error))) if is_rejection(&error) => return Err(error),
+                Ok((_, Err(error))) if error.is_rejection() => return Err(error),
                 Ok((_, Err(error))) => failure = error,
                 // The runtime shuts down.
                 Err(_) => return Err(ConnectError::ShuttingDown),
@@ -392,11 +392,6 @@ impl EndpointState {
 
         token.run_until_cancelled(keep_connected).await;
     }
-}
-
-/// Tells whether one side rejected the other's certificate.
-pub(super) fn is_rejection(error: &ConnectError) -> bool {
-    matches!(error, ConnectError::PeerRejected { .. } | ConnectError::RejectedByPeer { .. })
 }
 
 fn check_peer(

@@ -309,7 +309,7 @@ impl PeerTable {
         );
         let Some(entry) = self.entries.get_mut(&addr) else { return };
         entry.dialing = None;
-        entry.is_rejected = failure.is_some_and(super::dial::is_rejection);
+        entry.is_rejected = failure.is_some_and(ConnectError::is_rejection);
         let Some(error) = failure else { return };
 
         entry.failures = entry.failures.saturating_add(1);

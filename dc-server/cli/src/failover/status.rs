@@ -173,7 +173,7 @@ fn failing_paths(report: &FailoverReport) -> Vec<FailingPath<'_>> {
 
 /// Says why a lookup has moved or has no instances, and what its return waits for.
 fn describe(answers: &Answers) -> String {
-    let unavailable = answers.now.is_empty().then(|| "unavailable".to_owned());
+    let unavailable = answers.now.is_empty().then(|| "unavailable: no healthy instance".to_owned());
     let pending = answers.pending_return.as_ref().map(|pending| pending.text.clone());
     let incomplete = answers.sizes.iter().filter(|size| size.healthy < size.normal);
     let parts = unavailable.into_iter().chain([explanation(answers)]).chain(pending);

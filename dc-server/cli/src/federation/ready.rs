@@ -111,10 +111,10 @@ fn format_report(report: &ReadinessReport) -> Document {
     let question = if report.stretched { "can lose any one site" } else { "can be lost" };
     // For a datacenter that is already lost, "can be lost: yes" alone would sound like a forecast.
     let state =
-        report.state.as_ref().map(|state| format!(", which is {state} now,")).unwrap_or_default();
-    let mut head = Document::from(format!("{dc}{state} {question}: "))
+        report.state.as_ref().map(|state| format!("it is {state} now; ")).unwrap_or_default();
+    let mut head = Document::from(format!("{dc} {question}: "))
         + Document::painted(style, report.ready.as_str())
-        + format!(" (calculated {calculated}, data at most {age} s old)\n");
+        + format!(" ({state}calculated {calculated}, data at most {age} s old)\n");
 
     let findings = &report.findings;
     let rows: Vec<_> = findings.iter().take(FINDINGS_MAX).map(finding_row).collect();

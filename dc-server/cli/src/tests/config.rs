@@ -15,11 +15,13 @@ fn config_write_accepts_hcl() {
     std::fs::write(&file, HCL).unwrap();
     assert_exchange(
         &["config", "write", "-cas", "-modify-index=7", file.to_str().unwrap()],
-        &[(200, "true")],
+        &[(200, "true"), (200, r#"["dc1","dc3"]"#)],
         "",
         expect![[r#"
             > PUT /v1/config?cas=7 {"Kind":"service-resolver","Name":"web","Failover":{"*":{"Datacenters":["dc2"],"MinHealthy":"50%"}}}
+            > GET /v1/catalog/datacenters
             Config entry written: service-resolver/web
+            ! Warning: there is no datacenter dc2, so no lookup can go there. The federation has dc1, dc3
             = 0"#]],
     );
 }

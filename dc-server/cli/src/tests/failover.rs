@@ -115,18 +115,21 @@ fn failover_status_lists_only_lookups_that_have_moved() {
     let rates = r#"{"WindowSeconds":30,"Rates":[
         {"Service":"web","Datacenter":"dc1","Callers":"dc2","Requests":200,"Errors":61,"Action":"lookups stay"},
         {"Service":"web","Datacenter":"dc1","Requests":900,"Errors":0,"LatencyMs":1.5}]}"#;
+    let facts =
+        r#"{"Lookups":[{"Service":"web","Asked":true,"Datacenter":"dc4","Outcome":"nowhere"}]}"#;
     assert_exchange(
         &["failover", "status"],
-        &[(200, report), (200, r#""10.1.0.1:8300""#), (200, rates)],
+        &[(200, report), (200, r#""10.1.0.1:8300""#), (200, rates), (200, facts)],
         "",
         expect![[r#"
             > GET /v1/federation/failover?stale
             > GET /v1/status/leader
             > GET /v1/federation/failover/errors
+            > GET /v1/federation/report?stale
             Service  Callers  Answered by                                      Moved  Reason
-            web      dc2      dc1 (3 instances)                                -      not moved back yet; lookups move back after the hold-down time
+            web      dc2      dc1 (3 instances)                                -      lookups have not moved back to the preferred datacenter yet; lookups move back after the hold-down time
             web      dc3      dc2 (3 instances, 75 %), dc1 (1 instance, 25 %)  25 %   dc2 is lossy
-            web      dc4      -                                                -      unavailable: no healthy instance
+            web      dc4      -                                                -      unavailable: no healthy instance; no failover policy leads to another datacenter
 
             Failed paths:
             Service  Callers  Cannot reach  Error
@@ -136,6 +139,11 @@ fn failover_status_lists_only_lookups_that_have_moved() {
             Service  Answered by  Reported by     Requests  Errors  Latency  Action
             web      dc1          callers in dc2  200       30.5 %  -        lookups stay
             web      dc1          instances       900       0.0 %   1.5 ms   -
+
+            CRITICAL: web is down
+              What is wrong    web ran until lately, but all its instances were deregistered.
+              What to do       Start web again, or repair what registers it.
+                               If nobody should ask for web, stop the callers. This finding ends 15 minutes after their last lookup.
             = 0"#]],
     );
 }

@@ -36,10 +36,11 @@ const TIMELINE: &str = r#"{"Events":[
 fn status_prints_datacenters_and_reachability() {
     assert_exchange(
         &["federation", "status"],
-        &[(200, STATUS)],
+        &[(200, STATUS), (200, &format!(r#"{{"Status":{STATUS}}}"#))],
         "",
         expect![[r#"
             > GET /v1/federation/status
+            > GET /v1/federation/report?stale
             As seen by a1 in dc1:
 
             Datacenter  Health   For    RTT     Leader  Up   Mirror  Breaker        Requests  Evidence
@@ -53,6 +54,12 @@ fn status_prints_datacenters_and_reachability() {
             dc3        ?                 ?     -
 
             Removed from the federation: dc8
+
+            CRITICAL: dc2 is lost
+              Since            83 s ago (1970-01-01 00:00:00 UTC)
+              What is wrong    dc1 marked dc2 as lost. Servers that respond: 0 of 1.
+              What to do       Check the power and the network of dc2.
+                               If it will not come back, run `causeway federation remove dc2`.
             = 0"#]],
     );
 }
@@ -62,10 +69,11 @@ fn status_prints_servers_of_another_datacenter() {
     let args = ["federation", "status", "-servers", "-datacenter=dc1"];
     assert_exchange(
         &args,
-        &[(200, STATUS)],
+        &[(200, STATUS), (403, "Permission denied")],
         "",
         expect![[r#"
             > GET /v1/federation/status?dc=dc1
+            > GET /v1/federation/report?dc=dc1&stale
             As seen by a1 in dc1:
 
             Datacenter  Health   For    RTT     Leader  Up   Mirror  Breaker        Requests  Evidence
@@ -138,11 +146,11 @@ fn status_prints_the_primary_and_what_was_restored_there() {
         "Primary":{"Datacenter":"dc2","Epoch":1,"Restored":["service-resolver/web","acl-policy/ops"]}}"#;
     assert_exchange(
         &["federation", "status"],
-        &[(200, status), (200, LEFT_BEHIND)],
+        &[(200, status), (200, &format!(r#"{{"Status":{status},"LeftBehind":{LEFT_BEHIND}}}"#))],
         "",
         expect![[r#"
             > GET /v1/federation/status
-            > GET /v1/federation/promote/dc2
+            > GET /v1/federation/report?stale
             As seen by a1 in dc1:
 
             Datacenter  Health   For  RTT  Leader  Up   Mirror  Breaker  Requests  Evidence
@@ -153,8 +161,10 @@ fn status_prints_the_primary_and_what_was_restored_there() {
 
             Primary datacenter: dc2 (promotion 1)
             Changes that only dc1 had, restored there: service-resolver/web, acl-policy/ops
-            What does not move to dc2:
-              - auth method pods stays in dc1
+
+            WARNING: The promotion of dc2 has left something behind
+              What is wrong    auth method pods stays in dc1.
+              What to do       Take the steps above. Each item disappears as soon as it is dealt with.
             = 0"#]],
     );
 }
@@ -238,6 +248,7 @@ fn drains_are_started_shown_and_resumed() {
               expires: 2025-12-22 14:02:10 UTC
               services: web
               reason: new switches
+              what to do: Keep dc2 running, and clear up the reason for the pause. Then continue with `causeway federation drain -resume dc2`. To cancel the drain, run `causeway federation return dc2`.
             = 0"#]],
     );
     assert_exchange(
@@ -245,13 +256,14 @@ fn drains_are_started_shown_and_resumed() {
         &[(200, &all)],
         "",
         expect![[r#"
-        > GET /v1/federation/drain
-        dc2: draining, the drain is at 40 %
-          paused: web: 7 of 10 instances outside of dc2 pass
-          expires: 2025-12-22 14:02:10 UTC
-          services: web
-          reason: new switches
-        = 0"#]],
+            > GET /v1/federation/drain
+            dc2: draining, the drain is at 40 %
+              paused: web: 7 of 10 instances outside of dc2 pass
+              expires: 2025-12-22 14:02:10 UTC
+              services: web
+              reason: new switches
+              what to do: Keep dc2 running, and clear up the reason for the pause. Then continue with `causeway federation drain -resume dc2`. To cancel the drain, run `causeway federation return dc2`.
+            = 0"#]],
     );
     let resume = ["federation", "drain", "-resume"];
     assert_exchange(
@@ -259,14 +271,15 @@ fn drains_are_started_shown_and_resumed() {
         &[(200, &all), (200, &started)],
         "",
         expect![[r#"
-        > GET /v1/federation/drain
-        > PUT /v1/federation/drain/dc2?resume=1
-        dc2: draining, the drain is at 40 %
-          paused: web: 7 of 10 instances outside of dc2 pass
-          expires: 2025-12-22 14:02:10 UTC
-          services: web
-          reason: new switches
-        = 0"#]],
+            > GET /v1/federation/drain
+            > PUT /v1/federation/drain/dc2?resume=1
+            dc2: draining, the drain is at 40 %
+              paused: web: 7 of 10 instances outside of dc2 pass
+              expires: 2025-12-22 14:02:10 UTC
+              services: web
+              reason: new switches
+              what to do: Keep dc2 running, and clear up the reason for the pause. Then continue with `causeway federation drain -resume dc2`. To cancel the drain, run `causeway federation return dc2`.
+            = 0"#]],
     );
     assert_exchange(
         &resume,
@@ -288,14 +301,16 @@ fn drains_show_the_connections_that_proxies_report() {
         &[(200, drains)],
         "",
         expect![[r#"
-        > GET /v1/federation/drain
-        dc2: draining, the drain is at 40 %
-          open connections: 3 through proxies, 1.5 new connections or requests per second
+            > GET /v1/federation/drain
+            dc2: draining, the drain is at 40 %
+              open connections: 3 through proxies, 1.5 new connections or requests per second
+              what to do: Do not begin the maintenance until the drain is complete. To cancel the drain, run `causeway federation return dc2`.
 
-        dc3: drained, 100 % of its lookups are answered by other datacenters
-          lookups: none recorded during the drain
-          open connections: unknown
-        = 0"#]],
+            dc3: drained, 100 % of its lookups are answered by other datacenters
+              lookups: none recorded during the drain
+              open connections: unknown
+              what to do: Do the maintenance once open connections have ended. Afterwards, run `causeway federation return dc3`.
+            = 0"#]],
     );
 }
 
@@ -320,9 +335,10 @@ fn refused_drains_and_returns_are_explained() {
         &[(200, returning)],
         "",
         expect![[r#"
-        > PUT /v1/federation/return/dc2?over=5m
-        dc2: returning, the drain is at 40 %
-        = 0"#]],
+            > PUT /v1/federation/return/dc2?over=5m
+            dc2: returning, the drain is at 40 %
+              what to do: Nothing. Lookups move back in steps.
+            = 0"#]],
     );
     assert_exchange(
         &["failover", "return", "web"],
@@ -348,12 +364,14 @@ fn datacenter_can_be_removed_and_readmitted() {
         ],
         "",
         expect![[r#"
-        > PUT /v1/federation/remove/dc2?force=1
-        > GET /v1/federation/status
-        dc2 was removed
-        ! Warning: the primary datacenter dc2 is not in the federation. Nobody can revoke a token, or change other
-        ! ACLs and configuration entries. Unless dc2 joins soon, run: causeway federation promote -force dc1
-        = 0"#]],
+            > PUT /v1/federation/remove/dc2?force=1
+            > GET /v1/federation/status
+            dc2 was removed
+            ! CRITICAL: The federation has no primary datacenter
+            !   What is wrong    dc2 is the primary datacenter, but it was removed, has left, or has not joined.
+            !   What to do       First check whether dc2 will rejoin.
+            !                    Only if dc2 is permanently lost, promote another datacenter. For dc1, run `causeway federation promote -force dc1`.
+            = 0"#]],
     );
     assert_exchange(
         &["federation", "remove", "-undo", "dc2"],
@@ -446,15 +464,17 @@ fn waiting_for_a_drain_lists_what_remains() {
         &[(200, "[]"), (200, remaining), (200, drained)],
         "",
         expect![[r#"
-        > GET /v1/federation/drain
-        > GET /v1/federation/drain
-        > GET /v1/federation/drain
-        dc2: draining, all steps are taken, but it still answers lookups
-          still answers: db (tag primary) for callers in dc1: no substitute
-        dc2: drained, 100 % of its lookups are answered by other datacenters
-          lookups: none recorded during the drain
-          open connections: unknown
-        = 0"#]],
+            > GET /v1/federation/drain
+            > GET /v1/federation/drain
+            > GET /v1/federation/drain
+            dc2: draining, all steps are taken, but it still answers lookups
+              still answers: db (tag primary) for callers in dc1: no substitute
+              what to do: Move or accept the remaining services before the maintenance. Waiting does not move a service that has nowhere to go: give it a failover policy and instances in another datacenter. To accept its outage instead, run `causeway federation accept -finding=nowhere:SERVICE -reason=TEXT dc2`. To cancel the drain, run `causeway federation return dc2`.
+            dc2: drained, 100 % of its lookups are answered by other datacenters
+              lookups: none recorded during the drain
+              open connections: unknown
+              what to do: Do the maintenance once open connections have ended. Afterwards, run `causeway federation return dc2`.
+            = 0"#]],
     );
     let paused = r#"[{"Datacenter":"dc2","State":"draining","Share":40,"Paused":"dc3 is lost"}]"#;
     assert_exchange(
@@ -462,10 +482,11 @@ fn waiting_for_a_drain_lists_what_remains() {
         &[(200, paused)],
         "",
         expect![[r#"
-        > GET /v1/federation/drain
-        dc2: draining, the drain is at 40 %
-          paused: dc3 is lost
-        = 2"#]],
+            > GET /v1/federation/drain
+            dc2: draining, the drain is at 40 %
+              paused: dc3 is lost
+              what to do: Keep dc2 running, and clear up the reason for the pause. Then continue with `causeway federation drain -resume dc2`. To cancel the drain, run `causeway federation return dc2`.
+            = 2"#]],
     );
 }
 
@@ -497,6 +518,7 @@ fn return_waits_until_all_lookups_have_moved_back() {
             > GET /v1/federation/drain
             > GET /v1/federation/drain
             dc2: returning, the drain is at 5 %
+              what to do: Nothing. Lookups move back in steps.
             dc2: returned, 0 % of its lookups are answered by other datacenters
             = 0"#]],
     );
@@ -506,11 +528,12 @@ fn return_waits_until_all_lookups_have_moved_back() {
 fn status_names_a_failed_join_and_warns_against_a_promotion() {
     let status = r#"{"Datacenter":"dc2","Server":"b1","Primary":{"Datacenter":"dc1"},
         "FailedJoins":[{"Address":"10.0.0.1:8302","Reason":"timed out"}]}"#;
-    let (addr, _) = agent(&[(200, status)]);
+    let (addr, _) = agent(&[(200, status), (200, &format!(r#"{{"Status":{status}}}"#))]);
     let output = run_cli(&["federation", "status", "-http-addr", &addr.to_string()], &[], "");
     for text in [
-        "Warning: b1 cannot join the WAN pool through 10.0.0.1:8302: timed out\n",
-        "a promotion would create a second primary.\nOnly if dc1 is permanently lost, run",
+        "b1 cannot join the WAN pool through 10.0.0.1:8302: timed out\n",
+        "a promotion would create a second primary.\n",
+        "Only if dc1 is permanently lost, promote",
     ] {
         assert!(output.out.contains(text), "{}", output.out);
     }

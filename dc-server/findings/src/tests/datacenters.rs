@@ -174,7 +174,10 @@ fn a_rejected_certificate_comes_before_the_unconfirmed_instances_that_it_causes(
     assert_eq!(cause.title, "dc1 cannot reach dc2: a certificate is rejected");
     assert!(action(&report).contains("`causeway federation diagnose`"));
     assert!(effect.affected[0].contains("last known addresses in dc2"), "{effect:?}");
-    assert_eq!(effect.traffic, ["Lookups of web from dc1 go to unconfirmed instances in dc2."]);
+    assert_eq!(
+        effect.traffic,
+        ["Lookups of web from dc1 get the last known addresses in dc2, which may be dead."]
+    );
 }
 
 #[test]

@@ -91,12 +91,12 @@ impl Dispatcher {
         }
     }
 
+    /// Returns the handler of an operation that needs no replicated state, or else asks [`Self::state_handler`].
     fn handler<'a>(&'a self, call: Call<'a>) -> Result<Handler<'a>, RpcError> {
         let Call { request, token, has_no_state } = call;
-        let Self { acl, cluster, failover, federation, mesh, sessions, snapshots, .. } = self;
+        let Self { cluster, failover, federation, mesh, .. } = self;
         let Context { home, raft, pool, federation: wan, .. } = &*self.context;
         let gather = |wanted| run(federation.read(request, token, wanted));
-        let change_primary = |change| run(federation.change_primary(request, change));
         let exchange = |new, digest, scope| run(self.context.answer_actions(new, digest, scope));
 
         Ok(match &request.operation {
@@ -121,6 +121,16 @@ impl Dispatcher {
             Op::EventFire(event) => run(cluster.fire(event)),
             Op::SignLeaf(leaf) => Ready(mesh.sign_leaf(request, leaf)?),
             _ if has_no_state => return Err(RpcError::NoLeader),
+            _ => self.state_handler(call)?,
+        })
+    }
+
+    fn state_handler<'a>(&'a self, call: Call<'a>) -> Result<Handler<'a>, RpcError> {
+        let Call { request, token, .. } = call;
+        let Self { acl, cluster, failover, federation, mesh, sessions, snapshots, .. } = self;
+        let change_primary = |change| run(federation.change_primary(request, change));
+
+        Ok(match &request.operation {
             Op::Read(_) => Read(StateRead::Records),
             Op::Txn { ops } if request.operation.is_read_only() => Read(StateRead::Txn(ops)),
             Op::ReportMergedTokens { .. } => Write,
@@ -166,6 +176,24 @@ impl Dispatcher {
             Op::ReportTraffic(report) => Ready(self.record_traffic(report, token)?),
             Op::Signals(signal) => run(failover.signals.answer_signals(request, signal, token)),
             Op::MeshTraffic => Ready(mesh.mesh_traffic(token)?),
+            Op::StatusLeader
+            | Op::StatusPeers
+            | Op::Segments
+            | Op::Datacenters
+            | Op::FallbackServers
+            | Op::CoordinateDatacenters
+            | Op::FederationStatus
+            | Op::FederationTimeline { .. }
+            | Op::StatusReport { .. }
+            | Op::AskedLookups
+            | Op::FederationDiagnose { .. }
+            | Op::FederationRemove { .. }
+            | Op::RemoteUsage { .. }
+            | Op::ExchangeActions { .. }
+            | Op::DrainStatus
+            | Op::Union(_)
+            | Op::EventFire(_)
+            | Op::SignLeaf(_) => unreachable!("`handler` answers these"),
         })
     }
 

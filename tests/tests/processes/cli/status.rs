@@ -2,9 +2,81 @@
 
 use serde_json::{Value, json};
 use tests::harness::{
+    agent::AgentProcess,
     cluster::{Cluster, DatacenterSpec, dc1},
     timeouts, until,
 };
+
+fn summary(agent: &AgentProcess) -> Value {
+    serde_json::from_str(&agent.run(&["status", "-format=json"]).1).unwrap()
+}
+
+/// Repeats a lookup at `caller` until the status at `reader` has this headline.
+async fn ask_until(caller: &AgentProcess, lookup: &str, reader: &AgentProcess, headline: &str) {
+    until(timeouts::RECOVERY, headline, async || {
+        caller.client().get(lookup).await.unwrap();
+        let summary = summary(reader);
+        (summary["Headline"] == headline).then_some(()).ok_or(summary.to_string())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_begins_with_the_services_that_real_callers_miss() {
+    let specs =
+        [("dc1", 1), ("dc2", 0)].map(|(dc, clients)| DatacenterSpec { dc, servers: 1, clients });
+    let mut cluster = Cluster::start(&specs).await;
+    cluster.wait_for_mirrors().await;
+    let [caller, remote] = [cluster.clients("dc1")[0], cluster.servers("dc2")[0]];
+    let [caller, other] = [caller, remote].map(|index| &cluster.agents[index]);
+    let register = async |agent: &AgentProcess, name: &str| {
+        let instance =
+            json!({ "Node": name, "Address": "127.0.0.1", "Service": { "Service": name } });
+        agent
+            .client()
+            .put("/v1/catalog/register", instance.to_string())
+            .await
+            .unwrap()
+            .ok()
+            .unwrap();
+    };
+    register(other, "db").await;
+    register(caller, "web").await;
+
+    for harmless in ["never-existed", "web?tag=never-existed", "db?dc=dc2", "web?cached"] {
+        let lookup = format!("/v1/health/service/{harmless}");
+        ask_until(caller, &lookup, other, "Both datacenters are healthy").await;
+    }
+
+    // The agent's cache answers these lookups.
+    caller.client().put("/v1/catalog/deregister", r#"{"Node":"web"}"#).await.unwrap().ok().unwrap();
+    ask_until(caller, "/v1/health/service/web?cached", other, "web is down").await;
+    register(caller, "web").await;
+
+    ask_until(caller, "/v1/health/service/db", other, "db is down for callers in dc1").await;
+    let finding = &summary(other)["Problems"][0];
+    assert_eq!((&finding["Code"], &finding["Callers"]), (&json!("service-down"), &json!(["dc1"])));
+
+    let entry = json!({ "Kind": "service-resolver", "Name": "db", "Failover": { "*": { "Datacenters": ["dc2"] } } });
+    caller.client().put("/v1/config", entry.to_string()).await.unwrap().ok().unwrap();
+    ask_until(caller, "/v1/health/service/db", other, "Both datacenters are healthy").await;
+
+    cluster.agents[remote].kill();
+    let caller = &cluster.agents[cluster.clients("dc1")[0]];
+    ask_until(caller, "/v1/health/service/db", caller, "db is down").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_knows_the_backups_of_other_datacenters() {
+    let specs = ["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 });
+    let cluster = Cluster::start(&specs).await;
+    cluster.agents[1].client().get("/v1/snapshot").await.unwrap().ok().unwrap();
+    until(timeouts::CHANGE, "dc1 knows the backup", async || {
+        let out = cluster.agents[0].run(&["status"]).1;
+        out.contains("dc1: none known, dc2: less than 2 h ago").then_some(()).ok_or(out)
+    })
+    .await;
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_says_what_to_do_about_a_lost_datacenter() {

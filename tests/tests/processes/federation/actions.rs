@@ -70,7 +70,7 @@ async fn status_warns_if_a_datacenter_would_not_copy_the_global_records() {
     run_until(
         &cluster.agents[0],
         &["federation", "status"],
-        &["servers in dc2 name another primary"],
+        &["do not apply in dc2, where another primary_datacenter is configured"],
     )
     .await;
 }

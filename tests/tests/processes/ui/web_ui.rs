@@ -234,7 +234,11 @@ async fn a_failover_is_explained_on_the_first_screen_and_plotted() {
     browser.wait_for(&format!("/dc1 100 %/.test({moves})")).await;
     set_status(&cluster, 0, "critical").await;
     browser.wait_for(&format!("/dc2 100 %dc1 has too few.*dc1 100 %/.test({moves})")).await;
-    for (page, text) in [("dc1/services/web", "history is incomplete"), ("", "web 100 %")] {
+    // The first screen only shows the traffic of real callers.
+    let caller = cluster.agents[0].client();
+    caller.get("/v1/health/service/web?passing").await.unwrap().ok().unwrap();
+    let traffic = "Lookups of web from dc1 go to dc2";
+    for (page, text) in [("dc1/services/web", "history is incomplete"), ("", traffic)] {
         browser.open(&url(agent, page)).await;
         browser.wait_for(&format!("document.body.textContent.includes('{text}')")).await;
         for screen in [Screen::PHONE.dark(), Screen::DESKTOP] {

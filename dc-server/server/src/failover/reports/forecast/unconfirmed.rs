@@ -68,7 +68,7 @@ fn list(
 
         let subject = if instances == 1 { "instance" } else { "instances" };
         let verb = if instances == 1 { "is" } else { "are" };
-        let effect = if last_resort { ", and the last resort" } else { "" };
+        let effect = if last_resort { ", but callers get nothing better" } else { "" };
         (instances > 0).then(|| UnconfirmedInstances {
             datacenter: dc.clone(),
             service: target.service.clone(),
@@ -121,7 +121,8 @@ mod tests {
     #[test]
     fn unconfirmed_instances_beat_an_empty_answer() {
         let views = federation(Unconfirmed::LeaseExpired);
-        let text = "2 instances in dc2 are unconfirmed (lease expired), and the last resort";
+        let text =
+            "2 instances in dc2 are unconfirmed (lease expired), but callers get nothing better";
         assert_eq!(
             answer(&views[0].assume_lost(&[dc(3)])),
             ("dc2".to_owned(), vec![text.to_owned()])
@@ -131,7 +132,7 @@ mod tests {
         assert_eq!(answering, "dc2");
         assert_eq!(
             texts,
-            ["2 instances in dc2 are unconfirmed (dc2 is lost), and the last resort"]
+            ["2 instances in dc2 are unconfirmed (dc2 is lost), but callers get nothing better"]
         );
     }
 }

@@ -340,7 +340,8 @@ mod tests {
     #[test]
     fn missing_servers_beside_the_datacenter_do_not_hide_a_drain() {
         let health = DatacenterHealth::Degraded(Degradation::Partial);
-        let verdict = HealthVerdict { health, since: std::time::Duration::ZERO, evidence: "2 of 3".into() };
+        let verdict =
+            HealthVerdict { health, since: std::time::Duration::ZERO, evidence: "2 of 3".into() };
         assert_eq!(problem(&verdict, None, true), None);
         assert_eq!(problem(&verdict, Some(DrainState::Drained), true).unwrap(), "is in a drain");
         assert!(problem(&verdict, None, false).unwrap().ends_with(": 2 of 3"));

@@ -13,7 +13,7 @@ use tests::harness::{
 use super::{endpoints, read};
 
 /// Below `/v1/federation/`, each with the status and a text that its answer must have.
-const REQUESTS: [(&str, u16, &str); 26] = [
+const REQUESTS: [(&str, u16, &str); 27] = [
     ("GET serves/web", 200, "serves"),
     ("GET diagnose", 200, "LargestPacket"),
     ("GET serves/unknown", 503, "does not serve"),
@@ -31,6 +31,7 @@ const REQUESTS: [(&str, u16, &str); 26] = [
     ("PUT remove/dc9?force", 200, "true"),
     ("GET status", 200, "MirrorAgeSeconds"),
     ("GET timeline", 200, "removal"),
+    ("GET report", 200, "Lookups"),
     (
         r#"PUT mesh/usage {"Proxy":"web-proxy","Service":"web","Inbound":{"Requests":9,"LatencyMs":2}}"#,
         200,

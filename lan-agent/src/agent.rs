@@ -249,7 +249,7 @@ impl Agent {
         let agent = matches!(operation, Operation::Lookup(_)).then(|| CallingAgent {
             seed: short_hash(self.config.me.name.as_str().as_bytes()),
             serves_balancers: self.config.failover == ClientFailover::LookupsAndCatalog,
-            is_refresh: false,
+            has_no_caller: false,
         });
         RpcRequest {
             agent: agent.unwrap_or_default(),

@@ -27,3 +27,11 @@ pub mod target;
 
 /// The version of the program, which all crates share.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// What the parsers of /proc need. Linux reports processor times in hundredths of a second, on all supported architectures.
+const SYSTEM: procfs_core::ExplicitSystemInfo = procfs_core::ExplicitSystemInfo {
+    boot_time_secs: 0,
+    ticks_per_second: 100,
+    page_size: 4096,
+    is_little_endian: true,
+};

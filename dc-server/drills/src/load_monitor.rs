@@ -16,7 +16,7 @@ use std::{
 
 use parking_lot::Mutex;
 use procfs_core::{
-    CpuTime, ExplicitSystemInfo, FromRead, FromReadSI, KernelStats, VmStat,
+    CpuTime, FromRead, FromReadSI, KernelStats, VmStat,
     process::{Io, Schedstat, Stat},
 };
 use tokio::{
@@ -24,17 +24,12 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::drill::machine_load::{LoadSample, MachineLoad, ResourceUse};
+use crate::{
+    SYSTEM,
+    drill::machine_load::{LoadSample, MachineLoad, ResourceUse},
+};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Linux reports processor times in hundredths of a second, on all supported architectures.
-pub(crate) const SYSTEM: ExplicitSystemInfo = ExplicitSystemInfo {
-    boot_time_secs: 0,
-    ticks_per_second: 100,
-    page_size: 4096,
-    is_little_endian: true,
-};
 
 const DOCKER_PROGRAMS: [&str; 4] = ["dockerd", "containerd", "docker-proxy", "runc"];
 

@@ -50,6 +50,14 @@ primitives::named_enum! {
 }
 
 impl Cause {
+    /// Tells whether the state consists of instances that do not pass their checks.
+    pub(crate) fn is_lack(self) -> bool {
+        matches!(
+            self,
+            Self::NoInstance | Self::TooFewHealthy | Self::FailedInstances | Self::Restart
+        )
+    }
+
     /// Tells whether the state only matters to callers that exist.
     fn needs_callers(self) -> bool {
         matches!(self, Self::Overload | Self::AvoidedOverload | Self::Deployment | Self::Waiting)

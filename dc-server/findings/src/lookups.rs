@@ -27,8 +27,7 @@ pub fn is_unusual(answers: &Answers) -> bool {
 pub fn explanation(answers: &Answers) -> String {
     let has_details = !answers.ceilings.is_empty() || !answers.unconfirmed.is_empty();
     let general = match answers.reason {
-        Reason::NoSubstitute => Some("no other datacenter of the policy can take over".to_owned()),
-        Reason::NoPolicy | Reason::NoMirror | Reason::ChecksIgnored => {
+        Reason::NoSubstitute | Reason::NoPolicy | Reason::NoMirror | Reason::ChecksIgnored => {
             Some(answers.reason.to_string())
         }
         _ if has_details => None,
@@ -110,7 +109,7 @@ pub(crate) fn describe_checks(shortage: &Shortage) -> String {
     }
 }
 
-fn destination(LookupReport { service, named, caller, .. }: &LookupReport) -> String {
+fn destination(LookupReport { service, named, places, caller, .. }: &LookupReport) -> String {
     let answers = &caller.answers;
     let lookups =
         format!("Lookups of {service}{} from {}", selection(&answers.lookup), caller.datacenter);
@@ -122,7 +121,11 @@ fn destination(LookupReport { service, named, caller, .. }: &LookupReport) -> St
     } else if let Some(dc) = last_resort(answers) {
         format!("{lookups} get the last known addresses in {dc}, which may be dead.")
     } else if let Some(dc) = named {
-        format!("{lookups} only use {dc}, and find no healthy instance there.")
+        if places.iter().any(|place| place.datacenter == dc.as_str() && place.usable > 0) {
+            format!("{lookups} only use {dc}: they fail, or get its last known addresses.")
+        } else {
+            format!("{lookups} only use {dc}, and find no healthy instance there.")
+        }
     } else {
         format!("{lookups} find no healthy instance.")
     }

@@ -30,13 +30,16 @@ struct Group<'a> {
 
 pub(crate) fn find(report: &StatusReport) -> Vec<Finding> {
     let down =
-        distinct(report.lookups.iter().filter(|it| is_down(report, it)).map(|it| &*it.service));
+        distinct(report.lookups.iter().filter(|it| is_down(report, it)).flat_map(|it| {
+            it.resolved.iter().map(|target| &*target.service).chain([&*it.service])
+        }));
     let mut groups = BTreeMap::<(Cause, &str), Vec<&LookupReport>>::new();
     for lookup in &report.lookups {
         let is_covered =
             || down.binary_search_by(|name| name.as_str().cmp(&lookup.service)).is_ok();
         for (cause, dc) in causes::find(report, lookup) {
-            if cause != Cause::NoInstance || !is_covered() {
+            // The finding for a service that is down names its failed instances.
+            if lookup.asked || !cause.is_lack() || !is_covered() {
                 groups.entry((cause, dc)).or_default().push(lookup);
             }
         }
@@ -235,7 +238,7 @@ impl<'a> Group<'a> {
             Cause::Overload | Cause::AvoidedOverload => {
                 "Their requests may be slow or fail, because too few instances serve them."
             }
-            _ => "They are still served, by the instances below.",
+            _ => "They are still served.",
         };
         format!("Applications in {callers} that call {services}. {effect}")
     }
@@ -302,7 +305,11 @@ impl<'a> Group<'a> {
             _ => "SERVICE".into(),
         };
 
-        let verb = if are_deregistered { "run" } else { "deregister the old instances, and run" };
+        let verb = if are_deregistered {
+            "accept its new size with"
+        } else {
+            "deregister the old instances, and accept its new size with"
+        };
         let accept = if is_declared {
             Step::say(format!(
                 "If {services} has moved or shrunk for good, lower NormalSize in its failover policy."

@@ -227,9 +227,7 @@ pub enum Reason {
     #[display("no failover policy leads to another datacenter")]
     NoPolicy,
     /// Lookups should move, but no other target is sufficient.
-    #[display(
-        "the other datacenters of the policy are unreachable, drained or have too few healthy instances"
-    )]
+    #[display("no other datacenter of the policy can take over")]
     NoSubstitute,
     /// There is no instance that may answer, but a datacenter without a mirror may have some.
     #[display("there is no mirror of a datacenter yet")]

@@ -94,8 +94,24 @@ pub struct LookupReport {
     /// Where matching instances are registered. Only for a lookup that is asked and finds nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub places: Vec<Place>,
+    /// What a service-resolver has turned the lookup into. Only for a lookup that is asked and finds nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resolved: Option<ResolvedTarget>,
+    /// Whether the lookup runs a prepared query.
+    #[serde(default)]
+    pub query: bool,
     #[serde(flatten)]
     pub caller: CallerReport,
+}
+
+/// The target of a redirect or of a default subset.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ResolvedTarget {
+    pub service: Text,
+    /// The service with its filter and its datacenter, such as `web in dc2`.
+    pub text: Text,
 }
 
 /// The instances in one datacenter that match a lookup. For a lost datacenter, this is the last known state.
@@ -119,6 +135,8 @@ pub struct UnknownTarget {
     pub service: Text,
     /// Whether the policy is a prepared query.
     pub query: bool,
+    /// The datacenter that has the default policy or the prepared query. Empty for a resolver, which all datacenters have.
+    pub source: String,
 }
 
 impl StatusReport {

@@ -120,9 +120,9 @@ pub struct CallingAgent {
     /// Whether its clients are load balancers that read the catalog (`http_config.catalog_failover`).
     #[serde(rename = "b", skip_serializing_if = "std::ops::Not::not")]
     pub serves_balancers: bool,
-    /// Whether the lookup only refreshes the agent's cache, so that no caller waits for it.
+    /// Whether the lookup only refreshes the agent's cache or answers a health URL, so that no application uses its result.
     #[serde(rename = "r", skip_serializing_if = "std::ops::Not::not")]
-    pub is_refresh: bool,
+    pub has_no_caller: bool,
 }
 
 /// The datacenters that may answer instead of the local one.

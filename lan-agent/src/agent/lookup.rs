@@ -56,6 +56,8 @@ pub struct LookupRequest {
     /// The conditions under which the cache answers first (`?cached`). With `None`, the cache only
     /// answers stale lookups, and only if no server does.
     pub cached: Option<CacheControl>,
+    /// Whether a load balancer only asks if there are instances. The status does not count it as a caller.
+    pub is_probe: bool,
     pub trace_id: TraceId,
     pub deadline: Instant,
 }

@@ -42,6 +42,7 @@ impl Agent {
             max_stale: None,
             blocking,
             cached: Some(CacheControl::default()),
+            is_probe: false,
             trace_id: self.new_trace_id(),
             deadline: Instant::now() + self.timeout(blocking),
         };

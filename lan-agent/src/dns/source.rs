@@ -80,6 +80,7 @@ impl RecordSource {
                 max_stale: None,
                 blocking: None,
                 cached: settings.cache_control(),
+                is_probe: false,
                 trace_id: self.agent.new_trace_id(),
                 deadline: began + ANSWER_TIMEOUT,
             };

@@ -352,6 +352,7 @@ impl RequestContext {
             max_stale,
             blocking,
             cached: cached.filter(|_| cache == CachePolicy::IfRequested),
+            is_probe: false,
             trace_id: self.trace_id,
             deadline: Instant::now() + self.agent.timeout(blocking),
         })

@@ -65,7 +65,8 @@ pub(super) async fn answer(cx: RequestContext) -> ApiResult {
         selection: selection(&cx),
         format: AnswerFormat::Records,
     };
-    let request = cx.lookup_request(lookup, CachePolicy::IfRequested)?;
+    let request =
+        LookupRequest { is_probe: true, ..cx.lookup_request(lookup, CachePolicy::IfRequested)? };
     let token = request.key.token.clone();
     let whole_service = CatalogLookup::records(subject).into();
     let whole_service = CacheKey { lookup: whole_service, ..request.key.clone() };

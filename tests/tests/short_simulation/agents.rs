@@ -146,6 +146,7 @@ async fn look_up(agent: &Arc<Agent>, cached: Option<CacheControl>) -> Result<(),
         max_stale: None,
         blocking: None,
         cached,
+        is_probe: false,
         trace_id: agent.new_trace_id(),
         deadline: Instant::now() + agent.config.request_timeout,
     };

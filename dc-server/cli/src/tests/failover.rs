@@ -142,8 +142,8 @@ fn failover_status_lists_only_lookups_that_have_moved() {
 
             CRITICAL: web is down
               What is wrong    web ran until lately, but all its instances were deregistered.
-              What to do       Start web again, or repair what registers it.
-                               If nobody should ask for web, stop the callers. This finding ends 15 minutes after their last lookup.
+              What to do       Start web again, or repair the registration.
+                               If these lookups are a mistake, stop the callers. This finding ends 15 minutes after their last lookup.
             = 0"#]],
     );
 }

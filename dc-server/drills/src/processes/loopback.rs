@@ -12,7 +12,7 @@ use std::{
 use procfs_core::{FromReadSI, net::UdpNetEntries};
 
 use crate::{
-    load_monitor::SYSTEM,
+    SYSTEM,
     processes::{RelayScope, layout::NodeAddresses},
 };
 

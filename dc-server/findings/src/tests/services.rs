@@ -89,6 +89,23 @@ fn a_misspelled_datacenter_is_named_before_and_after_the_failure() {
 }
 
 #[test]
+fn the_repair_is_made_where_the_policy_is_written_down() {
+    let mut query = unanswered(&[("dc2", 2)]);
+    query["Query"] = true.into();
+    assert!(
+        action(&report(&query)).contains("in the prepared query, with PUT /v1/query/ID in dc1")
+    );
+
+    for (source, step) in
+        [("dc1", "Correct the name dc22 in the block failover"), ("dc2", "Add dc2 to")]
+    {
+        let mut report = report(&unanswered(&[("dc2", 2)]));
+        report["UnknownTargets"] = json!([{ "Datacenter": "dc22", "Source": source }]);
+        assert!(action(&report).starts_with(step), "{}", action(&report));
+    }
+}
+
+#[test]
 fn callers_that_do_not_exist_are_left_out() {
     let mut lookup = divided("too-few-healthy");
     let finding = summarize(&report(&lookup)).problems.remove(0);
@@ -107,7 +124,7 @@ fn callers_that_do_not_exist_are_left_out() {
 #[test]
 fn missing_instances_are_replaced_or_accepted() {
     for (unhealthy, first_step) in
-        [(9, "Repair or replace"), (0, "If web has moved or shrunk for good, run")]
+        [(9, "Repair or replace"), (0, "If web has moved or shrunk for good, accept")]
     {
         let mut lookup = divided("too-few-healthy");
         lookup["Shortages"] = shortage("failure", unhealthy);

@@ -189,7 +189,7 @@ impl FailoverRecorder {
         let mut changed = self.counts.update(&view, self.failover.start.elapsed()).await;
         let observed_at = self.failover.start.elapsed();
         for service in changed.iter().filter(|service| !self.counts.counts.contains(service)) {
-            self.failover.asked.record_end(service);
+            self.failover.record_end(service);
         }
 
         let state = view.rules();

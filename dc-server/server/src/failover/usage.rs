@@ -146,6 +146,9 @@ pub struct SavedUsage {
     dropped_uses: Vec<(Datacenter, UseKind, u64)>,
     #[serde(default)]
     dropped_lookups: Vec<(FoldedKey, u64)>,
+    /// The services that have run until lately. They belong to [`asked::AskedTable`].
+    #[serde(default)]
+    ended: Vec<(FoldedKey, u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -277,7 +280,7 @@ impl Usage {
     }
 
     pub fn report(&self) -> UsageReport {
-        let SavedUsage { uses, lookups, dropped_uses, dropped_lookups } = self.to_saved();
+        let SavedUsage { uses, lookups, dropped_uses, dropped_lookups, .. } = self.to_saved();
         let age = |last: &Instant| duration::millis(last.elapsed());
         UsageReport {
             uses: uses.into_iter().map(|(used, _)| used).collect(),
@@ -326,7 +329,8 @@ impl Usage {
         saved
     }
 
-    fn restore(&self, SavedUsage { uses, lookups, dropped_uses, dropped_lookups }: SavedUsage) {
+    fn restore(&self, saved: SavedUsage) {
+        let SavedUsage { uses, lookups, dropped_uses, dropped_lookups, .. } = saved;
         let end = |seconds| Instant::now() + Duration::from_secs(seconds).min(LOCK_MEMORY);
         let mut table = self.uses.lock();
         table.restore(uses.into_iter().map(|(used, rest)| (used, end(rest))));

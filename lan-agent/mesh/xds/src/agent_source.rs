@@ -119,6 +119,7 @@ impl AgentSource {
             max_stale: None,
             blocking,
             cached: Some(CacheControl::default()),
+            is_probe: false,
             trace_id: agent.new_trace_id(),
             deadline: Instant::now() + agent.timeout(blocking),
         };

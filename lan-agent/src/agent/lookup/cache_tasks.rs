@@ -142,7 +142,7 @@ fn query(agent: &Agent, entry: &CacheEntry, index: u64) -> RpcRequest {
     let blocking = (index > 0).then_some(Blocking { index, wait: WAIT });
     let request = agent.request(entry.key.lookup.operation(), entry.key.token.clone(), blocking);
     RpcRequest {
-        agent: CallingAgent { is_refresh: true, ..request.agent },
+        agent: CallingAgent { has_no_caller: true, ..request.agent },
         dc: entry.key.dc.clone(),
         consistency: Consistency::Stale,
         max_stale: agent.is_disconnected().then(|| cached::mirror_age_max(agent, entry)).flatten(),
@@ -162,7 +162,7 @@ pub(super) fn report_hit(agent: &Arc<Agent>, entry: &CacheEntry) {
     }
 
     let mut request = query(agent, entry, 0);
-    request.agent.is_refresh = false;
+    request.agent.has_no_caller = false;
     let agent = agent.clone();
     tokio::spawn(async move { agent.call(request).await });
 }

@@ -13,7 +13,10 @@
 
 use std::sync::Arc;
 
-use api::rpc::{Answer, Consistency, RpcError, RpcRequest};
+use api::{
+    failover_policy::CallingAgent,
+    rpc::{Answer, Consistency, RpcError, RpcRequest},
+};
 use tokio::time::Instant;
 
 use super::{LookupRequest, cached, mesh_rules, rebuilt_servers};
@@ -88,13 +91,15 @@ fn shared_deadline(agent: &Agent) -> Instant {
 
 fn rpc_request(agent: &Agent, request: &LookupRequest) -> RpcRequest {
     let operation = request.key.lookup.operation();
+    let local = agent.request(operation, request.key.token.clone(), request.blocking);
     RpcRequest {
+        agent: CallingAgent { has_no_caller: request.is_probe, ..local.agent },
         dc: request.key.dc.clone(),
         consistency: request.consistency,
         max_stale: request.max_stale,
         trace_id: request.trace_id,
         deadline: request.deadline,
-        ..agent.request(operation, request.key.token.clone(), request.blocking)
+        ..local
     }
 }
 

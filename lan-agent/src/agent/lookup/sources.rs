@@ -110,7 +110,9 @@ async fn cache_first(
     }
     match cached::read(agent, &entry).await? {
         Some(cached) => {
-            cache_tasks::report_hit(agent, &entry);
+            if !request.is_probe {
+                cache_tasks::report_hit(agent, &entry);
+            }
             Ok(SourceAnswer::Cache(entry, cached))
         }
         // The token permits less than before, so the refresh has removed the cached answer.

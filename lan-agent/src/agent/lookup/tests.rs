@@ -250,6 +250,7 @@ fn lookup_request(service: &str) -> LookupRequest {
         max_stale: None,
         blocking: None,
         cached: None,
+        is_probe: false,
         trace_id: TraceId(uuid::Uuid::nil()),
         deadline: Instant::now() + Duration::from_secs(60),
     }

@@ -66,6 +66,84 @@ async fn status_begins_with_the_services_that_real_callers_miss() {
     ask_until(caller, "/v1/health/service/db", caller, "db is down").await;
 }
 
+/// Returns the services that the status calls down.
+fn down(agent: &AgentProcess) -> Vec<String> {
+    let summary = summary(agent);
+    let findings = summary["Problems"].as_array().into_iter().flatten();
+    let lists = findings.filter(|it| it["Code"] == "service-down").map(|it| it["Services"].clone());
+    let mut names =
+        Vec::from_iter(lists.flat_map(|list| serde_json::from_value::<Vec<String>>(list).unwrap()));
+    names.sort();
+    names
+}
+
+async fn wait_until_down(agent: &AgentProcess, lookups: &[&str], services: &[&str]) {
+    until(timeouts::RECOVERY, "the status names the services", async || {
+        for lookup in lookups {
+            agent.client().get(lookup).await.unwrap();
+        }
+        (down(agent) == services).then_some(()).ok_or_else(|| summary(agent).to_string())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_way_to_miss_a_service_counts_but_a_health_url_does_not() {
+    let specs = ["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 });
+    let mut cluster = Cluster::start(&specs).await;
+    cluster.wait_for_mirrors().await;
+    let put = async |agent: usize, path: &str, body: Value| {
+        cluster.agents[agent].client().put(path, body.to_string()).await.unwrap().ok().unwrap();
+    };
+    for (agent, name) in [
+        (0, "typo"),
+        (0, "far"),
+        (0, "subset"),
+        (0, "gone"),
+        (1, "pinned"),
+        (1, "probed"),
+        (1, "named"),
+    ] {
+        let instance =
+            json!({ "Node": name, "Address": "127.0.0.1", "Service": { "Service": name } });
+        put(agent, "/v1/catalog/register", instance).await;
+    }
+    let subsets = json!({ "v2": { "Filter": "Service.Meta.version == v2" } });
+    for mut resolver in [
+        json!({ "Name": "typo", "Redirect": { "Service": "tpyo" } }),
+        json!({ "Name": "far", "Redirect": { "Datacenter": "dc9" } }),
+        json!({ "Name": "subset", "DefaultSubset": "v2", "Subsets": subsets }),
+    ] {
+        resolver["Kind"] = "service-resolver".into();
+        put(0, "/v1/config", resolver).await;
+    }
+    let lookups = [
+        "/v1/federation/serves/probed",
+        "/v1/health/service/named?dc=dc2",
+        "/v1/health/service/typo",
+        "/v1/health/service/far",
+        "/v1/health/service/subset",
+        "/v1/health/service/pinned?no-failover",
+    ];
+    wait_until_down(&cluster.agents[0], &lookups, &["far", "pinned", "subset", "typo"]).await;
+
+    put(0, "/v1/catalog/deregister", json!({ "Node": "gone" })).await;
+    let file = cluster.agents[0].data_dir().join("usage.json");
+    until(timeouts::CHANGE, "the former service is saved", async || {
+        let saved = std::fs::read_to_string(&file).unwrap_or_default();
+        saved.contains("gone").then_some(()).ok_or(saved)
+    })
+    .await;
+
+    // Nobody repeats the lookup that names dc2.
+    cluster.agents[1].kill();
+    wait_until_down(&cluster.agents[0], &[], &["far", "named", "pinned", "subset", "typo"]).await;
+
+    cluster.agents[0].kill();
+    cluster.run(0).await;
+    wait_until_down(&cluster.agents[0], &["/v1/health/service/gone"], &["gone"]).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn status_knows_the_backups_of_other_datacenters() {
     let specs = ["dc1", "dc2"].map(|dc| DatacenterSpec { dc, servers: 1, clients: 0 });

@@ -91,7 +91,7 @@ async fn a_drained_datacenter_tells_balancers_and_watches_and_can_be_tested() {
     for (name, dc) in [("web.service.dc1.consul.", 1), ("web.no-failover.consul.", 0)] {
         assert_eq!(summarize(&dns.query(name, RecordType::A).await.unwrap()).1, [ADDRESSES[dc]]);
     }
-    assert!(agent.run(&["failover", "status"]).1.contains("dc1 is drained"));
+    assert!(agent.run(&["failover", "status"]).1.contains("dc1 is in a drain"));
     until(timeouts::CHANGE, "the watch reports the drain", async || {
         // It ignores what has happened before its first query.
         assert_eq!(agent.run(&["federation", "drain", "-extend=1s", "dc1"]).0, Some(0));

@@ -11,14 +11,15 @@ use std::collections::BTreeMap;
 
 use answers::{
     forecast::{Answers, CallerReport, LookupOutcome, Reason},
-    report::{LookupReport, Place},
+    report::{LookupReport, Place, ResolvedTarget},
 };
 use api::{
     catalog::{Text, fold},
     rpc::RpcError,
 };
 use state::catalog::FoldedKey;
-use topology::Datacenter;
+use topology::{Datacenter, letter_case::is_same_name};
+use wan_federation::DatacenterHealth;
 
 use super::{
     affected,
@@ -61,11 +62,12 @@ impl Failover {
 
         let mut reports = examine(view, &services, asked)?;
         reports.retain(|report| access.may_read_service(view.home(), &report.service));
-        for LookupReport { service, places, caller, .. } in &mut reports {
+        for LookupReport { service, places, resolved, caller, .. } in &mut reports {
             let shortages = &mut caller.answers.shortages;
             shortage::apply_history(shortages.iter_mut(), view, self.start.elapsed());
             shortage::name_checks(shortages.iter_mut(), view);
             forecast::hide(&mut caller.answers, service, access);
+            resolved.take_if(|target| !access.may_read_service(view.home(), &target.service));
             places.retain(|place| {
                 place.datacenter.parse().is_ok_and(|dc| access.may_read_service(&dc, service))
             });
@@ -108,7 +110,16 @@ fn examine(
 fn unasked(view: &FederationView, service: Text, answers: Answers) -> LookupReport {
     let datacenter = view.home().clone();
     let caller = CallerReport { outcome: outcome(&datacenter, &answers, &[]), datacenter, answers };
-    LookupReport { service, asked: false, named: None, places: Vec::new(), caller }
+    let places = Vec::new();
+    LookupReport {
+        service,
+        asked: false,
+        named: None,
+        places,
+        resolved: None,
+        query: false,
+        caller,
+    }
 }
 
 impl Reports {
@@ -129,9 +140,15 @@ impl Reports {
             return;
         };
         let mut places = Vec::new();
+        let mut resolved = None;
         if answers.now.is_empty() {
             let Ok(Some((plan, _))) = plan_subject(view, subject) else { return };
+            resolved = resolved_target(view, subject, &plan.targets[0]);
             places = find_places(view, subject, plan.targets);
+            // A resolver with a typing error leads past the instances that the caller means.
+            if places.is_empty() && resolved.is_some() {
+                places = find_places(view, subject, vec![whole_target(service, subject)]);
+            }
             if places.is_empty() && !lookup.ran_lately {
                 return;
             }
@@ -140,6 +157,7 @@ impl Reports {
         match self.whole(&lookup.service) {
             Some(whole) if !forecast::differs(subject, &answers, &whole.caller.answers) => {
                 whole.asked = true;
+                whole.resolved = resolved;
                 // A selection may have fewer places than the other lookups that this report stands for.
                 if places.len() > whole.places.len() {
                     whole.places = places;
@@ -152,6 +170,8 @@ impl Reports {
         self.insert(LookupReport {
             asked: true,
             places,
+            resolved,
+            query: subject.as_service().is_none(),
             ..unasked(view, service.clone(), answers)
         });
     }
@@ -165,13 +185,13 @@ impl Reports {
         dc: &Datacenter,
     ) {
         let AskedLookup { key: AskedKey { subject, .. }, was_empty, ran_lately, .. } = lookup;
-        let mut target = FailoverTarget::local(service.clone());
-        target.selection.connect = subject.is_connect();
-        let places = find_places(view, subject, vec![target]);
+        let places = find_places(view, subject, vec![whole_target(service, subject)]);
         let there = places.iter().find(|place| place.datacenter == dc.as_str());
 
         let is_down = if !view.health(dc).accepts_requests() {
-            *was_empty && (there.is_some() || *ran_lately)
+            // Without a leader, a datacenter still answers stale lookups.
+            let fails = *was_empty || view.health(dc) == DatacenterHealth::Lost;
+            fails && (there.is_some() || (*was_empty && *ran_lately))
         } else if let Some(there) = there {
             there.usable == 0
         } else {
@@ -186,6 +206,26 @@ impl Reports {
             whole.asked |= dc == view.home() && whole.caller.outcome == LookupOutcome::Own;
         }
     }
+}
+
+fn whole_target(service: &Text, subject: &FailoverSubject) -> FailoverTarget {
+    let mut target = FailoverTarget::local(service.clone());
+    target.selection.connect = subject.is_connect();
+    target
+}
+
+/// Returns the first target of a lookup if a resolver has chosen it, and not the caller.
+fn resolved_target(
+    view: &FederationView,
+    subject: &FailoverSubject,
+    first: &FailoverTarget,
+) -> Option<ResolvedTarget> {
+    let lookup = subject.as_service()?;
+    let is_resolved = !is_same_name(&first.service, &lookup.name)
+        || (lookup.target.dc.is_none() && first.dc.is_some())
+        || (lookup.target.subset.is_none() && !first.selection.filter.is_empty());
+    is_resolved
+        .then(|| ResolvedTarget { service: first.service.clone(), text: first.name(view.home()) })
 }
 
 /// Counts the instances of the targets in all datacenters, also in those that the lookup cannot use.

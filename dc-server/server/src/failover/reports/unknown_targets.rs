@@ -38,10 +38,12 @@ impl Failover {
             if !is_known(dc)
                 && (service.is_empty() || access.may_read_service(view.home(), service))
             {
+                let is_local = query || service.is_empty();
                 unknown.push(UnknownTarget {
                     datacenter: dc.to_string(),
                     service: service.clone(),
                     query,
+                    source: if is_local { view.home().to_string() } else { String::new() },
                 });
             }
         };

@@ -6,7 +6,7 @@
 //! The table is bounded, and prefers lookups that are repeated. It leaves out names that no service has had lately, and
 //! lookups whose token may not read the service.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use answers::report::CALLER_MINUTES;
 use api::{
@@ -46,7 +46,7 @@ const REMOTE_LOOKUPS_MAX: usize = 200;
 
 pub(crate) struct AskedTable {
     lookups: ByteCache<AskedKey, Entry>,
-    /// When the last instance of each former service was deregistered.
+    /// Until when each former service has run lately.
     ended: ByteCache<FoldedKey, Instant>,
 }
 
@@ -95,15 +95,23 @@ impl AskedTable {
         }
     }
 
-    /// Records that a service no longer has an instance in any datacenter.
-    pub(crate) fn record_end(&self, service: &FoldedKey) {
-        self.ended.insert(service.clone(), Instant::now());
+    /// Returns the former services, each with the seconds until it is forgotten.
+    pub(super) fn ended(&self) -> Vec<(FoldedKey, u64)> {
+        let now = Instant::now();
+        let recent = self.ended.iter().filter(|(_, end)| *end > now);
+        recent.map(|(service, end)| (service, (end - now).as_secs())).collect()
+    }
+
+    pub(super) fn restore_ended(&self, ended: Vec<(FoldedKey, u64)>) {
+        for (service, seconds) in ended {
+            self.ended.insert(service, Instant::now() + Duration::from_secs(seconds).min(LATELY));
+        }
     }
 
     fn ran_lately(&self, key: &AskedKey, entry: &Entry) -> bool {
         let is_whole = key.subject.as_service().is_none_or(|lookup| lookup.filter.is_none());
-        let ended_at = self.ended.peek(&entry.service).filter(|_| is_whole);
-        entry.found_at.max(ended_at).is_some_and(|at| at.elapsed() < LATELY)
+        let ended = self.ended.peek(&entry.service).filter(|_| is_whole);
+        entry.found_at.map(|at| at + LATELY).max(ended).is_some_and(|end| end > Instant::now())
     }
 
     /// Returns the recent lookups that the status has to examine: those that have found nothing, those of `affected`
@@ -138,6 +146,12 @@ impl AskedTable {
 }
 
 impl Failover {
+    /// Records that a service no longer has an instance in any datacenter.
+    pub(crate) fn record_end(&self, service: &FoldedKey) {
+        self.asked.ended.insert(service.clone(), Instant::now() + LATELY);
+        self.usage().version.fetch_add(1, Relaxed);
+    }
+
     /// Records a request of a local caller, if it is a lookup of a service or a prepared query.
     pub(crate) fn record_asked(
         &self,
@@ -186,14 +200,23 @@ impl Failover {
     /// Returns `None` for requests that no application sends to find a service.
     fn asked_key(&self, request: &RpcRequest, lookup: &CatalogLookup) -> Option<AskedKey> {
         let selection = &lookup.selection;
-        if request.agent.is_refresh || selection.by_kind || selection.target.standby {
+        if request.agent.has_no_caller || selection.by_kind || selection.target.standby {
             return None;
         }
 
         let named = request.dc.clone();
         match &lookup.subject {
-            LookupSubject::Service(service) if !selection.no_failover && !selection.connect => {
-                let home = (!selection.catalog_failover).then(|| self.home().clone());
+            // Mesh gateways watch the local proxies of every service.
+            _ if selection.no_failover && selection.connect => None,
+            LookupSubject::Health { .. } if selection.no_failover => {
+                let mut plain = lookup.clone();
+                plain.selection.no_failover = false;
+                let subject = FailoverSubject::from_lookup(&plain, &self.local.view.load())?;
+                Some(AskedKey { subject, named: named.or_else(|| Some(self.home().clone())) })
+            }
+            LookupSubject::Service(service) if !selection.connect => {
+                let fails_over = selection.catalog_failover && !selection.no_failover;
+                let home = (!fails_over).then(|| self.home().clone());
                 Some(AskedKey {
                     subject: FailoverSubject::service(&fold(service)),
                     named: named.or(home),
@@ -212,7 +235,11 @@ impl Failover {
     fn outcome(&self, key: &AskedKey, result: &Result<Answer, RpcError>) -> Option<Outcome> {
         let answer = match result {
             Ok(answer) => answer,
-            Err(RpcError::NoServer { .. } | RpcError::NoPath { .. }) if key.named.is_some() => {
+            Err(RpcError::NoServer { .. } | RpcError::NoPath { .. }) => {
+                return Some(Outcome::Empty);
+            }
+            // The status repeats the decision, and so finds out whether the cause lasts.
+            Err(_) if key.named.is_none() && key.subject.as_service().is_some() => {
                 return Some(Outcome::Empty);
             }
             Err(_) => return None,

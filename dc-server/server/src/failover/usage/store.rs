@@ -1,14 +1,15 @@
 //! Saves what the callers of a server use (their lookups, and what they request from other
-//! datacenters), so that the readiness check knows these uses right after a restart.
+//! datacenters), so that the readiness check and the status know these uses right after a restart.
 //!
 //! Entries do not age while the server is stopped, because it may have missed requests. A file that
 //! cannot be read is ignored, and uses are recorded again as callers repeat them.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{mem, path::PathBuf, sync::Arc, time::Duration};
 
 use host::files::saved_file::SavedFile;
 use tokio::time::{Instant, sleep};
 
+use super::SavedUsage;
 use crate::failover::Failover;
 
 /// The path of the usage file, relative to the data directory.
@@ -28,7 +29,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// once when the server starts, and run the task.
 pub fn open(path: PathBuf, failover: Arc<Failover>) -> impl Future<Output = ()> {
     let file = SavedFile::new(Some(path), "what callers use", LEN_MAX);
-    failover.usage().restore(file.load());
+    let mut saved: SavedUsage = file.load();
+    failover.asked.restore_ended(mem::take(&mut saved.ended));
+    failover.usage().restore(saved);
 
     async move {
         let mut saved_version = failover.usage().version();
@@ -41,8 +44,9 @@ pub fn open(path: PathBuf, failover: Arc<Failover>) -> impl Future<Output = ()> 
             }
             saved_version = version;
             saved_at = Instant::now();
+            let saved = SavedUsage { ended: failover.asked.ended(), ..failover.usage().to_saved() };
             // A failure is logged, and the next change or refresh tries again.
-            let _ = file.save(failover.usage().to_saved()).await;
+            let _ = file.save(saved).await;
         }
     }
 }

@@ -556,6 +556,7 @@ impl Federation {
                 ("rtt_ms", rtt),
                 ("under_way", limiters.under_way().to_string()),
                 ("relays_under_way", limiters.relays.under_way().to_string()),
+                ("hedges", limiters.hedges.lock().sent().to_string()),
             ];
             lines.extend(values.map(|(key, value)| (SECTION, format!("{dc}_{key}"), value)));
         }

@@ -110,7 +110,9 @@ impl Forwarder {
         if let Some(remote) = reachable {
             let missed_heartbeat = attempt.missed_heartbeat.clone();
             let limiter = &remote.limiters.direct;
-            let direct = attempt.ask_datacenter(limiter, ServerSelection::Suitable(requirement));
+            let hedges = Some(&*remote.limiters.hedges);
+            let direct =
+                attempt.ask_datacenter(limiter, hedges, ServerSelection::Suitable(requirement));
             let step = detours.run_alongside(direct, &missed_heartbeat, remote, requirement).await;
             if let ControlFlow::Break(result) = step {
                 return result;
@@ -131,8 +133,9 @@ impl Forwarder {
         }
 
         if let Some(remote) = reachable {
-            let step =
-                attempt.ask_datacenter(&remote.limiters.direct, ServerSelection::Remaining).await;
+            let step = attempt
+                .ask_datacenter(&remote.limiters.direct, None, ServerSelection::Remaining)
+                .await;
             if let ControlFlow::Break(result) = step {
                 return result.map(|answer| self.forwarded(&envelope, None, answer));
             }

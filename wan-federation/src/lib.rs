@@ -14,7 +14,7 @@
 //! pool/         the WAN gossip pool: joining, servers behind gateways, removed datacenters
 //! monitor/      which servers to observe, and what the observations mean
 //! forward/      sends a request to another datacenter, directly or through a relay
-//! routing/      which servers to try: ranking, detours, circuit breakers, limits
+//! routing/      which servers to try: ranking, detours, circuit breakers, limits, hedged reads
 //! health/       the health of datacenters, the reachability matrix, the timeline
 //! error
 //! protocol/     what servers of different datacenters send to each other

@@ -63,6 +63,8 @@ series! {
         in_progress: Gauge by dc = "causeway.wan.in_progress",
         /// 1 while the circuit breaker of a datacenter rejects requests.
         breaker_open: Gauge by dc = "causeway.wan.breaker_open",
+        /// Reads also sent to a second server because the first one was late.
+        hedges: Counter by dc = "causeway.wan.hedges",
     }
 }
 
@@ -114,6 +116,7 @@ impl FederationMetrics {
                 gauge.remove([dc.as_str()]);
             }
 
+            self.hedges.remove([dc.as_str()]);
             for outcome in ["detour", "answered"].into_iter().chain(ForwardError::KINDS) {
                 self.forwarded.remove([dc.as_str(), outcome]);
             }
@@ -134,6 +137,7 @@ impl FederationMetrics {
             self.in_progress.with([dc.as_str()]).set(limiters.under_way() as f64);
             let is_open = f64::from(u8::from(limiters.direct.is_open()));
             self.breaker_open.with([dc.as_str()]).set(is_open);
+            self.hedges.with([dc.as_str()]).absolute(limiters.hedges.lock().sent());
         }
     }
 

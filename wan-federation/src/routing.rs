@@ -4,6 +4,7 @@
 pub(crate) mod activity;
 pub mod breaker;
 pub mod detour;
+pub mod hedge;
 pub mod limiter;
 pub mod ranking;
 pub(crate) mod state;

@@ -32,13 +32,22 @@ const REPORT_LEAD: Duration = Duration::from_secs(3);
 /// Several reports may be lost within [`STALL_TIMEOUT`].
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How often [`Progress::wait`] looks. Few requests wait, so recording need not wake anything.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 tokio::task_local! {
     static CURRENT: Progress;
 }
 
 /// When a transfer for a request has last advanced. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct Progress(Arc<Mutex<Option<Instant>>>);
+pub struct Progress(Arc<ProgressState>);
+
+#[derive(Debug, Default)]
+struct ProgressState {
+    advanced_at: Mutex<Option<Instant>>,
+    whole: Option<Progress>,
+}
 
 /// Waits for a part of the current request until the deadline, and beyond it while a transfer advances.
 pub async fn timeout_at<F: Future + Unpin>(
@@ -80,16 +89,29 @@ impl Progress {
 
     /// Records that a transfer has advanced.
     pub fn record(&self) {
-        *self.0.lock() = Some(Instant::now());
+        *self.0.advanced_at.lock() = Some(Instant::now());
+        self.0.whole.iter().for_each(Self::record);
     }
 
-    fn is_advancing(&self) -> bool {
+    /// Returns the progress of one of several attempts. What it records also counts for the whole request.
+    pub fn part(&self) -> Self {
+        Self(Arc::new(ProgressState { advanced_at: Mutex::default(), whole: Some(self.clone()) }))
+    }
+
+    pub fn is_advancing(&self) -> bool {
         self.stalls_at().is_some()
+    }
+
+    /// Waits until a transfer advances.
+    pub async fn wait(&self) {
+        while !self.is_advancing() {
+            time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Returns when the transfer counts as stalled; `None` if it already does, or if there was none.
     pub(crate) fn stalls_at(&self) -> Option<Instant> {
-        let stalls_at = (*self.0.lock())? + STALL_TIMEOUT;
+        let stalls_at = (*self.0.advanced_at.lock())? + STALL_TIMEOUT;
         (Instant::now() < stalls_at).then_some(stalls_at)
     }
 

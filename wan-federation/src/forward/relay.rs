@@ -109,7 +109,7 @@ impl Forwarder {
             .retain(|server| server.dc != sender.dc || Some(&server.name) != sender.node.as_ref());
 
         let step = attempt
-            .ask_datacenter(&remote.limiters.relays, ServerSelection::Responsive(requirement))
+            .ask_datacenter(&remote.limiters.relays, None, ServerSelection::Responsive(requirement))
             .await;
         match step {
             ControlFlow::Break(Ok(answer)) => Ok(RelayReply::Answer(answer)),

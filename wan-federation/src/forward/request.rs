@@ -1,11 +1,19 @@
 //! One request to a datacenter: selects servers, sends the request, and evaluates the results.
+//!
+//! Reads that should be answered immediately are hedged ([`crate::routing::hedge`]): if the response is
+//! late, a second server is asked as well, and the first response is used. Blocking queries are
+//! never hedged, nor is a long response that has begun to arrive.
 
 use std::{ops::ControlFlow, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tokio::{sync::Notify, time::Instant};
+use parking_lot::Mutex;
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
 use tracing::debug;
-use transport::{RETRIES_RENEWED_AFTER, error::CallEffect};
+use transport::{RETRIES_RENEWED_AFTER, error::CallEffect, progress::Progress};
 
 use super::attempt::{
     AttemptLog, EnvelopeSendError, EnvelopeTransport, ForwardAction, RetryTarget,
@@ -16,6 +24,7 @@ use crate::{
     protocol::envelope::Envelope,
     routing::{
         breaker::CallOutcome,
+        hedge::Hedge,
         limiter::{RequestLimiter, RequestRejection},
         ranking::{self, ServerCandidate, ServerReachability, ServerRequirement},
         table::{RemoteDatacenter, RemoteServer},
@@ -144,6 +153,7 @@ impl<'a> ForwardAttempt<'a> {
     pub(crate) async fn ask_datacenter(
         &mut self,
         limiter: &Arc<RequestLimiter>,
+        hedges: Option<&Mutex<Hedge>>,
         choice: ServerSelection,
     ) -> AttemptStep<Bytes> {
         let Some(first) = self.next_server(choice) else { return ControlFlow::Continue(()) };
@@ -161,16 +171,18 @@ impl<'a> ForwardAttempt<'a> {
             }
         };
 
+        // Writes and blocking queries are not hedged.
+        let hedges = hedges.filter(|_| self.envelope.read_only && !self.envelope.blocking);
         let started = Instant::now();
         let mut next = Some(first);
         let mut failed = Vec::new();
         while let Some(server) = next {
             let began = Instant::now();
             self.attempts += 1;
-            let sent = self.attempt(server, ForwardAction::Answer).await;
-            if let ControlFlow::Break(result) =
-                self.record_result(server, ForwardAction::Answer, sent)
-            {
+            if let ControlFlow::Break(result) = self.ask_hedged(server, hedges, choice).await {
+                if let (Some(hedges), Ok(_)) = (hedges, &result) {
+                    hedges.lock().record(started.elapsed());
+                }
                 permit.finish(outcome_of(&result, started));
                 return ControlFlow::Break(result);
             }
@@ -191,6 +203,53 @@ impl<'a> ForwardAttempt<'a> {
             None => CallOutcome::Failed,
         });
         ControlFlow::Continue(())
+    }
+
+    /// Tries one server, and another one as well if the response is late.
+    async fn ask_hedged(
+        &mut self,
+        server: &'a RemoteServer,
+        hedges: Option<&Mutex<Hedge>>,
+        choice: ServerSelection,
+    ) -> AttemptStep<Bytes, NoAnswer> {
+        let threshold = hedges.and_then(|hedges| Some((hedges, hedges.lock().late_after()?)));
+        let first = self.attempt(server, ForwardAction::Answer);
+        let Some((hedges, after)) = threshold else {
+            return self.record_result(server, ForwardAction::Answer, first.await);
+        };
+
+        let progress = Progress::current().part();
+        let mut first = pin!(progress.scope(first));
+        if let Ok(result) = timeout(after, &mut first).await {
+            return self.record_result(server, ForwardAction::Answer, result);
+        }
+
+        let is_hedged = !progress.is_advancing() && hedges.lock().try_spend();
+        let another = if is_hedged { self.next_server(choice) } else { None };
+        let Some(another) = another else {
+            return self.record_result(server, ForwardAction::Answer, first.await);
+        };
+
+        debug!(late = %server.name, server = %another.name, dc = %server.dc, "late response, trying a second server");
+        self.attempts += 1;
+        let mut second = Box::pin(self.attempt(another, ForwardAction::Answer));
+        tokio::select! {
+            biased;
+            result = &mut first => {
+                self.record_result(server, ForwardAction::Answer, result)?;
+                self.record_result(another, ForwardAction::Answer, second.await)
+            }
+            () = progress.wait() => {
+                // The first response has begun to arrive. Cancel the second request, because two
+                // copies of a long response would share the line.
+                drop(second);
+                self.record_result(server, ForwardAction::Answer, first.await)
+            }
+            result = &mut second => {
+                self.record_result(another, ForwardAction::Answer, result)?;
+                self.record_result(server, ForwardAction::Answer, first.await)
+            }
+        }
     }
 
     /// Removes the best server from `remaining` and returns it; `None` if no server fits `choice`,

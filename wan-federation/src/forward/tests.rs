@@ -31,6 +31,8 @@ use crate::{
 enum ServerScript {
     Answer,
     Slow(Duration),
+    /// A long response that begins after this time, and then takes a minute.
+    Long(Duration),
     Hang,
     Fail(EnvelopeSendError),
     FailLate(Duration, EnvelopeSendError),
@@ -70,6 +72,14 @@ impl EnvelopeTransport for ScriptedTransport {
                 ServerScript::Answer => Ok(name),
                 ServerScript::Slow(time) => {
                     tokio::time::sleep(time).await;
+                    Ok(name)
+                }
+                ServerScript::Long(time) => {
+                    tokio::time::sleep(time).await;
+                    for _ in 0..60 {
+                        transport::progress::Progress::current().record();
+                        tokio::time::sleep(Duration::from_secs(1)).await;
+                    }
                     Ok(name)
                 }
                 ServerScript::Fail(error) => Err(error),
@@ -354,4 +364,76 @@ async fn envelope_with_loop_is_not_sent() {
     envelope.path = vec![Datacenter::new("dc1").unwrap()];
     let error = harness.forward(envelope).await.unwrap_err();
     assert!(matches!(error, ForwardError::Envelope(EnvelopeError::Loop { .. })), "{error}");
+}
+
+const USUAL: Duration = Duration::from_millis(30);
+
+/// Returns a harness in which dc2 has answered 100 reads in the usual time, and b1 is slow from now
+/// on.
+async fn slow_harness(by: Duration) -> ForwardHarness {
+    let harness = ForwardHarness::new(DatacenterHealth::Healthy);
+    ["b1", "b2", "b3"].into_iter().for_each(|name| harness.script(name, ServerScript::Slow(USUAL)));
+    for _ in 0..100 {
+        harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap();
+    }
+    harness.transport.requests.lock().clear();
+    harness.script("b1", ServerScript::Slow(by));
+    harness
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_read_is_hedged_and_first_response_wins() {
+    let harness = slow_harness(Duration::from_secs(5)).await;
+    let start = Instant::now();
+    assert_eq!(harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap(), "b2");
+    assert!(start.elapsed() <= USUAL * 2 + Duration::from_millis(2), "twice the usual time");
+    assert_eq!(harness.requests(), ["b1", "b2"]);
+    let barely = slow_harness(USUAL + Duration::from_millis(5)).await;
+    assert_eq!(barely.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap(), "b1");
+    assert_eq!(barely.requests(), ["b1", "b2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_response_that_arrives_is_not_requested_twice() {
+    for (begin, asked) in [(Duration::ZERO, 1), (USUAL * 3, 2)] {
+        let harness = slow_harness(USUAL).await;
+        harness.script("b1", ServerScript::Long(begin));
+        // It would win if it were not cancelled.
+        harness.script("b2", ServerScript::Slow(Duration::from_secs(5)));
+        assert_eq!(harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap(), "b1");
+        assert_eq!(harness.requests().len(), asked);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_read_waits_for_first_server_if_second_fails() {
+    let harness = slow_harness(USUAL * 3).await;
+    harness.script("b2", ServerScript::Fail(EnvelopeSendError::NotSent("refused".into())));
+    assert_eq!(harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap(), "b1");
+    assert_eq!(harness.requests(), ["b1", "b2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_and_blocking_queries_are_not_hedged() {
+    let harness = slow_harness(Duration::from_secs(5)).await;
+    let read = envelope(EnvelopeConsistency::Any, 60);
+    let write = Envelope { read_only: false, ..read.clone() };
+    let waiting = Envelope { blocking: true, ..read };
+    for envelope in [write, waiting] {
+        let start = Instant::now();
+        assert_eq!(harness.forward(envelope).await.unwrap(), "b1");
+        assert_eq!(start.elapsed(), Duration::from_secs(5));
+    }
+    assert_eq!(harness.requests(), ["b1", "b1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_datacenter_gets_few_hedged_requests() {
+    let harness = slow_harness(Duration::from_secs(1)).await;
+    ["b2", "b3"].into_iter().for_each(|name| harness.script(name, ServerScript::Slow(USUAL * 40)));
+    for _ in 0..200 {
+        harness.forward(envelope(EnvelopeConsistency::Any, 9)).await.unwrap();
+    }
+    let requests = harness.requests().len();
+    assert!((201..=240).contains(&requests), "{requests} requests for 200");
 }

@@ -19,7 +19,10 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::breaker::{Breaker, BreakerDecision, CallOutcome};
+use super::{
+    breaker::{Breaker, BreakerDecision, CallOutcome},
+    hedge::Hedge,
+};
 
 /// The maximum number of requests in progress from this server to one datacenter. Blocking queries
 /// take minutes, and several thousand of them are normal. Each needs about 10 KiB, so a datacenter
@@ -43,6 +46,8 @@ pub struct DatacenterLimiters {
     pub detours: Arc<RequestLimiter>,
     /// Requests relayed for other datacenters.
     pub relays: Arc<RequestLimiter>,
+    /// Response times, used for hedged requests.
+    pub hedges: Arc<Mutex<Hedge>>,
 }
 
 impl Default for DatacenterLimiters {
@@ -51,6 +56,7 @@ impl Default for DatacenterLimiters {
             direct: RequestLimiter::new(UNDER_WAY_MAX),
             detours: RequestLimiter::new(DETOURS_UNDER_WAY_MAX),
             relays: RequestLimiter::new(RELAYS_UNDER_WAY_MAX),
+            hedges: Arc::default(),
         }
     }
 }

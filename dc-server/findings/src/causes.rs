@@ -15,7 +15,7 @@ primitives::named_enum! {
     /// The most urgent first. The names are the codes of the findings.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Cause {
-        /// The service has no healthy instance, but nobody has asked for it lately.
+        /// The service has no healthy instance, and had no lookups in the last 15 minutes.
         NoInstance = "no-instance",
         /// The callers get unconfirmed instances, because there are no others.
         LastResort = "last-resort",
@@ -31,7 +31,7 @@ primitives::named_enum! {
         Connection = "target-avoided",
         /// The callers prefer a datacenter that has left without a drain.
         Left = "target-left",
-        /// The policy has `Return = "manual"`, and nobody has permitted the return.
+        /// The policy has `Return = "manual"`, and no operator has approved the return.
         ManualReturn = "manual-return",
         Overload = "overload",
         /// Instances are missing, but the lookups stay because a move would overload the datacenter.

@@ -1,4 +1,4 @@
-//! Services that are down for somebody who asks for them. Services with the same cause share a finding.
+//! Services whose recent lookups get no working instance. Services with the same cause share a finding.
 //!
 //! The last known instances of a lost datacenter do not count: callers still get these addresses, but they only work if
 //! no more than the servers or the link has failed.

@@ -2,7 +2,7 @@
 //! what to do. Pure functions. The commands and the web UI only print the result.
 //!
 //! ```text
-//! StatusReport ─▶ 1. down                     Which services are down for somebody who asks for them?
+//! StatusReport ─▶ 1. down                     Which services are down for their callers?
 //!                 2. causes, services         Which lookups have moved, and which instances have failed?
 //!                 3. datacenters, links, membership, servers, storage, agents, warnings, policies, drains
 //!                                             What is wrong with Causeway, and what would hurt at the next failure?
@@ -13,7 +13,7 @@
 //! No finding means OK, so nothing may be overlooked by default: every reason and state is matched exhaustively, and is
 //! normal, planned or a problem. A value that this version does not know is a problem.
 //!
-//! The texts quote user input, such as service names, so whoever prints them must escape them.
+//! The texts quote user input, such as service names, so the command line and the UI must escape them.
 
 mod agents;
 mod causes;

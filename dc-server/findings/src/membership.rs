@@ -112,7 +112,7 @@ fn left_behind(report: &StatusReport) -> Option<Finding> {
         title: format!("The promotion of {primary} has left something behind"),
         evidence,
         affected: vec![
-            "Whoever uses these records to log in, or to change ACLs and configuration entries."
+            "Users and programs that need these records to log in, or to change ACLs and configuration entries."
                 .to_owned(),
         ],
         action: vec![Step::say(

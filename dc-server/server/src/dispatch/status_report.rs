@@ -6,7 +6,7 @@
 //!     each server                     its warnings and paths, and the error rates if it is the leader
 //! ```
 //!
-//! Each level adds the parts of the level below. Whoever does not answer in time is listed as unreachable.
+//! Each level adds the parts of the level below. A server or datacenter that times out is listed as unreachable.
 
 use std::sync::Arc;
 

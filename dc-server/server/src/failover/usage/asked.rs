@@ -62,7 +62,7 @@ pub(crate) struct AskedKey {
 pub(crate) struct AskedLookup {
     pub(crate) key: AskedKey,
     pub(crate) service: FoldedKey,
-    /// Whether the last answer had no instance, or only those of a lost datacenter that the lookup names.
+    /// Whether the last lookup failed, was empty, or got mirrored data of a lost datacenter through `?dc=`.
     pub(crate) was_empty: bool,
     /// Whether matching instances existed within [`LATELY`].
     pub(crate) ran_lately: bool,

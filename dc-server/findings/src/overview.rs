@@ -124,6 +124,9 @@ pub fn backup_age(report: &StatusReport, dc: &str) -> String {
         .get(dc)
         .map(|saved| Duration::from_millis(report.time_ms.saturating_sub(*saved)));
     match age {
+        _ if report.failing_backups.iter().any(|failing| failing == dc) => {
+            "unknown, because a snapshot agent fails".to_owned()
+        }
         None => "none known".to_owned(),
         Some(age) if age < RECENT_BACKUP => "less than 2 h ago".to_owned(),
         Some(age) => format!("{} ago", format_age(age)),

@@ -50,6 +50,8 @@ pub struct StatusReport {
     pub left_behind: Vec<LeftBehind>,
     /// When a snapshot of each datacenter was last saved, in milliseconds since 1970.
     pub backups_ms: BTreeMap<String, u64>,
+    /// The datacenters in which a snapshot agent fails. It may have discarded the snapshot that a server has sent last.
+    pub failing_backups: Vec<String>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -149,5 +151,6 @@ impl StatusReport {
         self.lookups.extend(part.lookups);
         self.errors.rates.extend(part.errors.rates);
         self.unknown_targets.extend(part.unknown_targets);
+        self.failing_backups.extend(part.failing_backups);
     }
 }

@@ -50,6 +50,9 @@ pub const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
 /// The service that represents the Causeway servers.
 pub const CONSUL_SERVICE: &str = "consul";
 
+/// The name of the check that is critical while a snapshot agent cannot save snapshots, as in Consul.
+pub const SAVING_SNAPSHOTS: &str = "Consul Snapshot Agent Saving Snapshots";
+
 /// The kind of a service that is the proxy of another one.
 pub const CONNECT_PROXY: &str = "connect-proxy";
 

@@ -18,7 +18,7 @@ use answers::{
 };
 use api::{
     acl::{Access, Authorizer, Resource},
-    catalog::{CONSUL_SERVICE, CheckStatus, SERF_HEALTH},
+    catalog::{CONSUL_SERVICE, CheckStatus, SAVING_SNAPSHOTS, SERF_HEALTH},
     config_entry::SERVICE_RESOLVER,
     rpc::{Answer, Consistency, Operation, RpcError, RpcRequest, operation::FederationScope},
 };
@@ -131,6 +131,7 @@ impl Dispatcher {
                 with_errors,
                 access,
             )?;
+            report.failing_backups.extend(self.has_failing_backups().then(|| home.to_string()));
             report.unknown_targets = self.lookups.unknown_targets(&view, access);
             Ok(report)
         })
@@ -163,6 +164,12 @@ impl Dispatcher {
             errors: self.failover.signals.notable_rates(access),
             ..StatusReport::default()
         })
+    }
+
+    fn has_failing_backups(&self) -> bool {
+        let state = self.context.raft.view().load();
+        let mut critical = state.catalog().checks_in(CheckStatus::Critical);
+        critical.any(|(_, check)| *check.value.name == *SAVING_SNAPSHOTS)
     }
 
     fn has_policies(&self) -> bool {

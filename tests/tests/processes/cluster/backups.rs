@@ -156,6 +156,8 @@ async fn one_agent_saves_snapshots_and_another_one_takes_over() {
     let metrics = server.client().get("/v1/agent/metrics?format=prometheus").await.unwrap().text();
     let expected = "causeway_agent_critical_checks{service=\"second\"} 1";
     assert!(metrics.contains(expected), "{metrics}");
+    let (_, status, _) = server.run(&["status", "-format=json"]);
+    assert!(status.contains("dc1: unknown, because a snapshot agent fails"), "{status}");
     fs::remove_file(&second.dir).unwrap();
     fs::create_dir(&second.dir).unwrap();
     wait_for_check(server, "second", SAVING, Some("passing")).await;

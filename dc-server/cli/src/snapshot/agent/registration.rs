@@ -10,7 +10,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use api::catalog::CheckStatus;
+use api::catalog::{CheckStatus, SAVING_SNAPSHOTS};
 use bytes::Bytes;
 use client::{AgentConnection, ApiRequest};
 use hyper::Method;
@@ -143,7 +143,7 @@ fn reports(service: &str, status: &SavingStatus) -> Vec<CheckReport> {
     if let SavingStatus::Leader { health, output } = status {
         reports.push(CheckReport {
             id: format!("{service}:saving"),
-            name: "Consul Snapshot Agent Saving Snapshots",
+            name: SAVING_SNAPSHOTS,
             status: *health,
             output: output.clone(),
         });

@@ -92,6 +92,8 @@ fn help(_args: &[String]) -> String {
 enum StopReason {
     Interrupt,
     Terminate,
+    /// SIGUSR2, which the unit of the package sends if the agent starts again at once.
+    Restart,
     /// The parent process has exited.
     ParentExited,
     /// The agent stopped by itself, because it was told to leave.
@@ -227,7 +229,7 @@ async fn run_until_stopped(
     let leave = match reason {
         StopReason::Interrupt => config.leave.on_interrupt,
         StopReason::Terminate => config.leave.on_terminate,
-        StopReason::ParentExited | StopReason::Stopped => false,
+        StopReason::Restart | StopReason::ParentExited | StopReason::Stopped => false,
     };
     info!(?reason, leave, "stopping");
     systemd::stopping();
@@ -264,6 +266,7 @@ async fn reload(reloader: &mut Reloader, logging: &Logging) -> ReloadResult {
 struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
+    restart: Signal,
 }
 
 impl StopSignals {
@@ -271,6 +274,7 @@ impl StopSignals {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
             terminate: signal(SignalKind::terminate())?,
+            restart: signal(SignalKind::user_defined2())?,
         })
     }
 
@@ -279,6 +283,7 @@ impl StopSignals {
             biased;
             _ = self.interrupt.recv() => StopReason::Interrupt,
             _ = self.terminate.recv() => StopReason::Terminate,
+            _ = self.restart.recv() => StopReason::Restart,
         }
     }
 

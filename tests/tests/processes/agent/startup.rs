@@ -14,7 +14,7 @@ use tests::harness::{
     binary,
     cluster::{Cluster, issue},
     signal::send_signal,
-    timeouts,
+    timeouts, until,
 };
 use topology::{NodeName, NodeRole};
 
@@ -45,6 +45,21 @@ async fn nodes_can_have_names_that_are_no_dns_names() {
     assert_eq!(node["Node"]["Node"], "test node");
     let (code, out, err) = cluster.agents[0].run(&["members"]);
     assert!(code == Some(0) && out.contains("\u{fc}mlaut|a/b%20"), "{out}{err}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_agent_leaves_when_it_is_stopped_but_not_when_it_is_restarted() {
+    let mut cluster = Cluster::start(&dc1(1, 2)).await;
+    for (index, signal) in [(1, "USR2"), (2, "TERM")] {
+        cluster.agents[index].signal(signal);
+        cluster.agents[index].wait_for_exit(timeouts::ANSWER).await;
+    }
+    until(timeouts::RECOVERY, "only the stopped agent has left", async || {
+        let (_, members, _) = cluster.agents[0].run(&["members"]);
+        let statuses = members.lines().skip(1).filter_map(|line| line.split_whitespace().nth(2));
+        if statuses.eq(["failed", "left", "alive"]) { Ok(()) } else { Err(members) }
+    })
+    .await;
 }
 
 #[test]

@@ -7,6 +7,7 @@
 //! The current time is passed by the caller.
 
 mod constraints;
+mod revocation;
 mod signing_request;
 
 use std::{

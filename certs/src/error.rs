@@ -33,6 +33,10 @@ pub enum CertError {
     Unusable { what: &'static str, source: rustls::Error },
     #[error("no trusted authority: the configured authority files contain no certificate")]
     NoAuthority,
+    #[error("cannot use a revocation list in the authority files ({0}): replace or remove it")]
+    RevocationList(String),
+    #[error("cannot revoke {serial:?}: it is not a serial number in hexadecimal")]
+    Serial { serial: String },
     #[error("the shared secret {reason}: create one with 'causeway keygen'")]
     SharedSecret { reason: String },
     #[error("the private key does not match the certificate")]

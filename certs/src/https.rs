@@ -16,7 +16,7 @@ use std::{fmt, io, sync::Arc, time::Duration};
 use rustls::{
     DEFAULT_VERSIONS, ServerConfig,
     crypto::CryptoProvider,
-    server::{NoClientAuth, NoServerSessionStorage, WebPkiClientVerifier},
+    server::{NoClientAuth, NoServerSessionStorage},
     version::TLS13,
 };
 use serde::Serialize;
@@ -33,9 +33,8 @@ use crate::{
     error::CertError,
     expiry::ChainExpiry,
     store::{
-        KeyFiles, KeySource, PemBundle, TlsClock, WallClock,
+        KeyFiles, KeySource, PemBundle, TlsClock, WallClock, client_verifier,
         renewal::{LoadedKeys, ReloadableKeys},
-        root_store,
     },
     verify::CertificateRejection,
 };
@@ -157,12 +156,7 @@ impl LoadedKeys for AcceptorCertificate {
         let expiry = ChainExpiry::new(&certified.cert, &bundle.authorities)?;
         let client_auth = match config.client_auth {
             ClientAuthMode::Disabled => Arc::new(NoClientAuth),
-            ClientAuthMode::Required => {
-                let roots = Arc::new(root_store(&bundle.authorities)?);
-                WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider))
-                    .build()
-                    .map_err(|_| CertError::NoAuthority)?
-            }
+            ClientAuthMode::Required => client_verifier(&bundle.authorities, provider)?,
         };
         let clock = Arc::new(TlsClock(config.clock));
         let versions = match config.min_version {

@@ -15,8 +15,13 @@ use rustls::{
     RootCertStore,
     client::ResolvesClientCert,
     crypto::CryptoProvider,
-    pki_types::{CertificateDer, PrivateKeyDer, UnixTime},
-    server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier, danger::ClientCertVerifier},
+    pki_types::{
+        CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime, pem::PemObject,
+    },
+    server::{
+        ClientHello, ResolvesServerCert, VerifierBuilderError, WebPkiClientVerifier,
+        danger::ClientCertVerifier,
+    },
     sign::CertifiedKey,
     time_provider::TimeProvider,
 };
@@ -57,7 +62,7 @@ pub struct PemBundle {
     /// The node's certificate, followed by intermediate certificates.
     pub certificates: String,
     pub key: String,
-    /// Trusted authorities; each text can contain several certificates.
+    /// Trusted authorities; each text can contain several certificates, and their revocation lists.
     pub authorities: Vec<String>,
 }
 
@@ -309,6 +314,28 @@ pub(crate) fn root_store(authorities: &[String]) -> Result<RootCertStore, CertEr
     Ok(roots)
 }
 
+/// Returns a verifier for the certificates of connecting peers. It applies the revocation lists among
+/// the authorities.
+pub(crate) fn client_verifier(
+    authorities: &[String],
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<dyn ClientCertVerifier>, CertError> {
+    let lists = authorities
+        .iter()
+        .flat_map(|text| CertificateRevocationListDer::pem_slice_iter(text.as_bytes()))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| CertError::RevocationList(error.to_string()))?;
+    let roots = Arc::new(root_store(authorities)?);
+    WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider))
+        .with_crls(lists)
+        .allow_unknown_revocation_status()
+        .build()
+        .map_err(|error| match error {
+            VerifierBuilderError::NoRootAnchors => CertError::NoAuthority,
+            error => CertError::RevocationList(error.to_string()),
+        })
+}
+
 impl KeyGeneration {
     /// Returns the generation after a change from `old` to `new`.
     fn next(self, old: &PemBundle, new: &PemBundle) -> Self {
@@ -332,10 +359,7 @@ impl ActiveKeys {
         let identity = Identity::from_certificate(first, domains)?;
         let expiry = ChainExpiry::new(&certified.cert, &bundle.authorities)?;
         let roots = Arc::new(root_store(&bundle.authorities)?);
-        let clients =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider))
-                .build()
-                .map_err(|_| CertError::NoAuthority)?;
+        let clients = client_verifier(&bundle.authorities, provider)?;
         Ok(Self { generation, bundle, certified, secret, roots, clients, identity, expiry })
     }
 

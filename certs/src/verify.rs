@@ -199,6 +199,8 @@ pub enum CertificateRejection {
         "the certificate was issued by an unknown authority: configure the same ca_file or shared secret on both sides"
     )]
     UnknownAuthority,
+    #[error("the certificate was revoked: install a new one")]
+    Revoked,
     #[error("the certificate contains names that its authority is not permitted to certify")]
     NameNotPermitted,
     #[error(transparent)]
@@ -220,9 +222,9 @@ impl CertificateRejection {
             CertificateRejection::NoIdentity(_) | CertificateRejection::UnexpectedIdentity(_) => {
                 RejectionReason::OtherIdentity
             }
-            CertificateRejection::NameNotPermitted | CertificateRejection::Unusable(_) => {
-                RejectionReason::Unusable
-            }
+            CertificateRejection::Revoked
+            | CertificateRejection::NameNotPermitted
+            | CertificateRejection::Unusable(_) => RejectionReason::Unusable,
         }
     }
 
@@ -274,6 +276,7 @@ impl From<Error> for CertificateRejection {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 Some(CertificateRejection::UnknownAuthority)
             }
+            CertificateError::Revoked => Some(CertificateRejection::Revoked),
             // rustls does not expose the type of this WebPKI error.
             CertificateError::Other(OtherError(error))
                 if error.to_string() == "NameConstraintViolation" =>

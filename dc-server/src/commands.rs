@@ -9,6 +9,7 @@ mod gossip_key;
 mod health_check;
 mod plan_runner;
 mod progress;
+mod setup;
 mod snapshot;
 mod topology;
 mod validate;
@@ -26,6 +27,9 @@ pub static COMMANDS: &[&CliCommand] = &[
     &drill::COMMAND,
     &gateway::COMMAND,
     &health_check::COMMAND,
+    &setup::install::COMMAND,
+    &setup::render::COMMAND,
+    &setup::tokens::COMMAND,
     &snapshot::decode::COMMAND,
     &snapshot::inspect::COMMAND,
     &topology::COMMAND,

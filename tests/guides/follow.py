@@ -8,7 +8,7 @@ a moment to spread. In all other blocks of all guides, the subcommands and optio
 A page in SCRIPTS needs faults or load between its commands, so a script of its own runs them.
 
 Needs curl, dig, jq, ip, Envoy (tests/tools/get_envoy.sh), and permission to create namespaces. Two of the SCRIPTS
-also need root, dnsmasq, iptables, OpenVPN and Prometheus.
+also need root, iptables, OpenVPN and Prometheus.
 """
 
 import functools

@@ -1,7 +1,7 @@
 """Machines for a guide that uses SSH: namespaces with their own address, host name, /etc and /var/lib.
 
 They are connected to each other and to the caller, and to nothing else. The programs in machine_programs/ replace
-ssh, systemctl and apt-get. The caller must be root, in namespaces of its own whose end stops all processes.
+ssh and systemctl. The caller must be root, in namespaces of its own whose end stops all processes.
 """
 
 import os
@@ -30,17 +30,17 @@ class Machine:
     def __init__(self, name: str, directory: Path) -> None:
         self.name, self.dir = name, directory
         etc = directory / "etc"
-        for folder in (etc / "dnsmasq.d", etc / "prometheus", directory / "lib"):
+        for folder in (etc / "prometheus", directory / "lib"):
             folder.mkdir(parents=True)
         subprocess.run(["cp", "-a", *SYSTEM_FILES, etc], cwd="/etc", check=True)
         (etc / "passwd").write_text("".join(f"{user}:*:{uid}:{uid}::/:/bin/sh\n" for user, uid in ACCOUNTS.items()))
         (etc / "group").write_text("".join(f"{group}:*:{gid}:\n" for group, gid in ACCOUNTS.items()))
-        (etc / "resolv.conf").write_text("nameserver 10.0.0.1\n")
 
         self.network = Namespace()
         spawn(["unshare", "--mount", "--uts", "sh", "-c", BOOT, "-", name], directory / "boot.log", cwd=directory)
         until(lambda: (directory / "pid").exists() and (directory / "pid").read_text(), 30, what=f"{name} to boot")
         self.run("install -d -g causeway -m 750 /etc/causeway.d && install -d -o causeway -m 700 /var/lib/causeway")
+        self.run("install -d -o causeway -m 700 /var/lib/causeway-snapshots")
         self.run("install -d -o prometheus /var/lib/prometheus")
 
     def run(self, command: str) -> None:
@@ -51,10 +51,16 @@ class Machine:
         file = self.dir / "causeway.pid"
         return int(file.read_text()) if file.exists() else None
 
+    def switch_off(self) -> None:
+        """Kills all units. The application keeps running."""
+        for file in self.dir.glob("*.pid"):
+            os.kill(int(file.read_text()), signal.SIGKILL)
+            self.run(f"systemctl stop {file.stem}")
+
     def lose_disk(self) -> None:
         assert self.agent_pid, f"{self.name} runs no agent"
-        os.kill(self.agent_pid, signal.SIGKILL)
-        self.run("systemctl stop causeway && find /etc/causeway.d /var/lib/causeway -mindepth 1 -delete")
+        self.switch_off()
+        self.run("find /etc/causeway.d /etc/causeway /var/lib/causeway -mindepth 1 -delete")
 
 
 class Network:

@@ -1,4 +1,6 @@
-"""Follows docs/start/three-datacenters.md as root. follow.py starts this script in namespaces of its own.
+"""Follows docs/start/three-datacenters.md and docs/failover/lost-primary.md as root.
+
+follow.py starts this script in namespaces of its own.
 
 Each command must succeed at once; only the application's request is repeated until the lookups have moved. During
 each later change, callers in all datacenters look up `web` and write keys, and no request may fail. During a rebuild,
@@ -10,6 +12,8 @@ import re
 import ssl
 import subprocess
 import tomllib
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from follow import DOCS, SHELL, blocks, matches
@@ -21,21 +25,29 @@ from harness.cluster import until
 
 PAGE = (DOCS / "start/three-datacenters.md").read_text(encoding="utf-8")
 SECTIONS = dict(re.findall(r"(?ms)^###? (.*?)\n(.*?)(?=^##|\Z)", PAGE))
+LOST_PRIMARY = (DOCS / "failover/lost-primary.md").read_text(encoding="utf-8")
 FILE = Path("federation.toml")
 PROMETHEUS, POOL_MACHINE = "10.0.0.2", "10.2.2.1"
 CALLERS = {"dc1": "10.1.1.1", "dc2": "10.2.1.1", "dc3": "10.3.1.1"}
 TOKENS = "causeway setup tokens federation.toml"
+EVICT_POOL = "causeway setup render -evict=dc2-pool-batch federation.toml"
 TIMEOUT_SECONDS = 180
 
 
 def attempt(command: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(["bash", "-c", SHELL + command], capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    return subprocess.run(["bash", "-c", SHELL + "source .functions\n" + command], capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
 
 
 def run(command: str, expected: str = "") -> str:
     result = attempt(command)
-    assert result.returncode == 0 and matches(result.stdout, expected), f"$ {command}\n{result.stdout}{result.stderr}"
+    output = re.sub(r"revision \S+\.", "revision 1-5f0c2a91.", result.stdout)
+    assert result.returncode == 0 and matches(output, expected), f"$ {command}\n{result.stdout}{result.stderr}"
     return result.stdout
+
+
+def refuse(command: str, reason: str) -> None:
+    result = attempt(command)
+    assert result.returncode and reason in result.stdout + result.stderr, result
 
 
 def await_text(command: str, text: str) -> None:
@@ -46,6 +58,10 @@ def edit(old: str, new: str) -> None:
     text = FILE.read_text()
     assert old in text, f"{FILE} does not contain {old}"
     FILE.write_text(text.replace(old, new) if old else text + new)
+
+
+def management_token() -> str:
+    return Path("secrets/management.token").read_text().strip()
 
 
 def listed_machines() -> dict[str, str]:
@@ -73,20 +89,21 @@ class Operator:
 
     def execute(self, command: str, expected: str = "") -> None:
         """Runs a command, and does what its output asks for."""
+        if command.startswith("demo()"):
+            command += "; declare -f demo >.functions"
         if "curl -sS" in command:
             return await_text(command, expected)
         for name, address in listed_machines().items():
             self.network.add(name, address)
 
         output = run(command, expected)
-        if (bundle := re.search(r"Unpack (\S+)", output)) and self.machines[POOL_MACHINE].agent_pid:
-            # Without a reload, an agent reads its certificates every three seconds.
-            run(f"ssh {POOL_MACHINE} tar -xC /etc/causeway.d <{bundle[1]} && sleep 4")
+        if (bundle := re.search(r"Install (bundles\S+)", output)) and self.machines[POOL_MACHINE].agent_pid:
+            run(f"ssh {POOL_MACHINE} causeway setup install /etc/causeway.d <{bundle[1]}")
         if "Changed secrets/" in output and "Wrote prometheus/" in output:
             self.follow(SECTIONS["Monitor the federation"])
 
     def callers(self, rebuilt: str | None = None) -> list[Caller]:
-        token = Path("secrets/management.token").read_text().strip()
+        token = management_token()
         callers = []
         for dc, address in CALLERS.items():
             lookup = "/v1/health/service/web?passing" + ("&stale" if dc == rebuilt else "")
@@ -115,7 +132,7 @@ class Operator:
             assert (certificate != before.get(address, certificate)) == address.startswith(renewed), address
 
         pools = ["dc2-pool-batch"] if "pools" in FILE.read_text() else []
-        holders = re.findall(r'"agent (\S+)"', run("causeway acl token list -format=json"))
+        holders = re.findall(r'"agent (\S+) \(causeway setup\)"', run("causeway acl token list -format=json"))
         assert sorted(holders) == sorted([*listed_machines(), *pools]), holders
         if pools:
             # Only the agent itself registers its tagged addresses.
@@ -126,9 +143,36 @@ class Operator:
             return re.sub(r"(?s)```diff.*?```", "", SECTIONS[title])
 
         edit('"10.3.0.3"', '"10.3.0.3", dc3-s4 = "10.3.0.4"')
-        self.change("Add a server", commands("Add a machine").replace(" dc2-web2", ""))
+        self.change("Add a server", commands("Add a machine").replace(" dc3-web2", ""))
         edit('dc3-s1 = "10.3.0.1", ', "")
-        self.change("Remove a server", commands("Remove a machine").replace("10.2.1.2", "10.3.0.1"))
+        run("causeway leave -http-addr=https://10.3.0.1:8501 && ssh 10.3.0.1 systemctl stop causeway")
+        self.change("Remove a server", commands("Evict a machine"))
+
+    def evict(self, address: str, change: Callable[[], object]) -> None:
+        """Checks that a machine loses all access through a change, although its agent keeps running."""
+        machine = self.machines[address]
+        tokens = re.findall(r'"([0-9a-f-]{36})"', (machine.dir / "etc/causeway.d/agent.hcl").read_text())
+        keys = f"causeway keyring -local-only -list -http-addr=https://{address[:5]}0.2:8501"
+        old_key = run(keys).split()[-2]
+        change()
+
+        assert tokens and old_key not in run(keys)
+        assert machine.name not in run(f"causeway catalog nodes -datacenter=dc{address[3]}")
+        await_text(f"cat {machine.dir}/causeway.log", "the certificate was revoked")
+        for token in tokens:
+            refuse(f"causeway acl token read -self -token={token}", "ACL not found")
+        machine.switch_off()
+
+    def lose_primary(self) -> None:
+        print("  Lose the primary", flush=True)
+        for name, address in listed_machines().items():
+            if name.startswith("dc1-"):
+                self.machines[address].switch_off()
+        await_text(". ./connect.sh; causeway federation status | grep -m1 '^dc1 '", " lost ")
+        assert "Skipped dc1" in run(TOKENS)
+        refuse(f"causeway setup render -replace-token=Prometheus {FILE} && {TOKENS}", "causeway federation promote")
+        self.follow(SECTIONS["Monitor the federation"])
+        self.follow(LOST_PRIMARY)
 
     def rebuild(self, dc: str) -> None:
         print(f"  Rebuild {dc}", flush=True)
@@ -144,7 +188,7 @@ class Operator:
         self.lose_servers("dc3")
         edit("10.3.0.", "10.3.9.")
         self.execute("causeway setup render federation.toml")
-        run(f"./install.sh && ssh {CALLERS['dc3']} systemctl restart causeway && {TOKENS}")
+        run(f"./install.sh && ./install.sh -restart dc3-web1 && {TOKENS}")
         await_text("causeway status || true", "dc3 was rebuilt")
         run("causeway operator accept -datacenter=dc3 empty-state", "Accepted empty-state")
 
@@ -175,11 +219,12 @@ def check_tokens(operator: Operator) -> None:
         assert refused.returncode and "Prometheus" in refused.stderr and "Tokens: 0 created" in refused.stdout, refused
         assert "Tokens: 1 created" in run("causeway setup tokens -recreate federation.toml")
 
-    operator.execute("causeway setup render -replace-token=Prometheus -replace-token=dc3-app1 federation.toml")
-    outdated = attempt("causeway setup tokens -wait=10s federation.toml")
-    assert "Tokens: 2 created, 2 deleted" in outdated.stdout, outdated
-    assert outdated.returncode and "run ./install.sh dc3-app1" in outdated.stderr, outdated
-    run(f"./install.sh dc3-app1 && {TOKENS}")
+    run("mkdir colleague && cp -a *.* secrets bundles colleague")
+    operator.execute("causeway setup render -replace-token=Prometheus -replace-token=dc3-web1 federation.toml")
+    refuse("causeway setup tokens -wait=10s federation.toml", "run ./install.sh dc3-web1")
+    run(f"./install.sh dc3-web1 && {TOKENS}")
+    refuse("colleague/install.sh dc3-web1", "this machine has revision 2-")
+    refuse("causeway setup tokens colleague/federation.toml", "the federation has revision 2-")
 
     run('causeway acl policy update -name=setup-discovery -rules=\'node_prefix "" { policy = "read" }\'')
     changed = attempt(TOKENS)
@@ -187,7 +232,23 @@ def check_tokens(operator: Operator) -> None:
     assert "Policies: 1 created" in run("causeway setup tokens -recreate federation.toml")
 
 
+def check_machines(operator: Operator) -> None:
+    await_text("ls machines/10.2.0.*/lib/causeway-snapshots", "consul-dc2-")
+    refuse("ssh 10.1.1.2 causeway setup install /etc/causeway.d <bundles/dc1-web1.tar", "this machine is dc1-app1")
+
+    Path("web.hcl").write_text(Path("web.hcl").read_text().replace("8580", "8581"))
+    run("causeway setup render federation.toml")
+    refuse("./install.sh dc1-web1", "ports.serves needs a restart")
+    # The other agents must never see a restarted agent without its services.
+    caller = Caller(operator.machines["10.1.1.2"], http("GET", "/v1/catalog/service/web?dc=dc1", management_token()))
+    with without_failures([caller]):
+        run(f"./install.sh -restart dc1-web1 dc2-web1 dc3-web1 dc2-s1 && {TOKENS}")
+    await_text("curl -sS http://10.1.1.1:8581/v1/federation/serves/web", "dc1 serves web")
+    refuse("curl -sS http://10.1.1.1:8581/v1/federation/serves/db", "403")
+
+
 def main() -> None:
+    Path(".functions").touch()
     operator = Operator()
     titles = list(SECTIONS)
     first_change = titles.index("Later changes") + 1
@@ -195,19 +256,24 @@ def main() -> None:
         print(f"  {title}", flush=True)
         operator.follow(SECTIONS[title])
     check_tokens(operator)
+    check_machines(operator)
+    operator.lose_primary()
     check_monitoring()
     for dc in ("dc1", "dc2"):
         run(f"causeway kv put -datacenter={dc} saved {dc}")
         operator.follow(SECTIONS["Before production"].replace("dc1", dc))
 
     for title in titles[first_change:]:
-        if title != "Rebuild a datacenter":
+        if title == "Evict a machine":
+            operator.evict("10.3.1.2", partial(operator.change, title, SECTIONS[title]))
+        elif title != "Rebuild a datacenter":
             operator.change(title, SECTIONS[title])
     operator.replace_server()
-    operator.rebuild("dc2")
+    operator.evict(POOL_MACHINE, partial(run, f"{EVICT_POOL} && ./install.sh && {TOKENS}"))
+    operator.rebuild("dc1")
     operator.rebuild_at_other_addresses()
     check_monitoring()
-    operator.rebuild("dc1")
+    operator.rebuild("dc2")
 
 
 if __name__ == "__main__":

@@ -185,7 +185,7 @@ async fn exactly_the_configured_self_signed_certificate_is_trusted() {
 async fn tls_1_2_is_accepted_unless_the_minimum_is_higher() {
     let setup = HttpsTestSetup::new();
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let roots = root_store(&[setup.authority.certificate_pem().to_owned()]).unwrap();
+    let roots = crate::store::root_store(&[setup.authority.certificate_pem().to_owned()]).unwrap();
     let client = rustls::ClientConfig::builder_with_details(provider, Arc::new(TlsClock(clock())))
         .with_protocol_versions(&[&rustls::version::TLS12])
         .unwrap()

@@ -21,7 +21,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     call.print(generate()?)
 }
 
-pub(super) fn generate() -> anyhow::Result<String> {
+/// Returns a new gossip key in base64.
+pub fn generate() -> anyhow::Result<String> {
     let mut key = [0; KEY_LEN];
     SysRng.try_fill_bytes(&mut key)?;
     Ok(STANDARD.encode(key))

@@ -23,6 +23,7 @@ pub(super) const COMMAND: CliCommand = CliCommand {
         "install=key" => "Install a key. Agents accept it, but do not use it yet.",
         "use=key" => "Encrypt with an installed key. Waits until all live agents have it.",
         "remove=key" => "Remove a key. Waits until all live agents encrypt with another one.",
+        "force" => "With -use and -remove: go ahead without the agents that are not ready in time.",
         "list" => "List the keys, and how many agents have each of them.",
         "list-primary" => "List the keys that agents encrypt with.",
         "local-only" => "List or change only the keys of the datacenter of the agent.",
@@ -37,6 +38,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut query = call.args.parameters(&["relay-factor"]);
     if call.args.is_set("local-only") {
         query.push(("local-only", "true"));
+    }
+    if call.args.is_set("force") {
+        query.push(("force", "true"));
     }
     match (&lists[..], &changes[..]) {
         ([(list, _)], []) => print_keys(call, list, &query),

@@ -17,15 +17,18 @@ pub mod aws;
 pub mod config_text;
 pub mod document;
 pub mod interrupt;
+pub mod keygen;
 pub mod logging;
 pub mod output;
 pub mod release;
+pub mod response;
 pub mod secret_pairs;
 pub mod settings_file;
 pub mod snapshot;
 pub mod status;
 pub mod table;
 pub mod terminal;
+pub mod tls;
 
 mod acl;
 mod agent;
@@ -41,7 +44,6 @@ mod federation;
 pub mod help;
 mod import;
 mod intention;
-mod keygen;
 mod keyring;
 mod kv;
 mod lock;
@@ -49,12 +51,9 @@ mod login;
 mod maint;
 mod members;
 mod operator;
-mod response;
 mod rtt;
 mod runtime;
 mod services;
-mod setup;
-mod tls;
 mod version;
 mod watch;
 
@@ -150,8 +149,6 @@ const COMMANDS: &[&CliCommand] = &[
     &rtt::COMMAND,
     &services::DEREGISTER,
     &services::REGISTER,
-    &setup::render::COMMAND,
-    &setup::tokens::COMMAND,
     &snapshot::agent::COMMAND,
     &snapshot::restore::COMMAND,
     &snapshot::save::COMMAND,

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use client::response::ApiResponse;
 
-pub(crate) trait ReadResponse {
+pub trait ReadResponse {
     /// Returns the body of a successful response.
     fn read_body(self, failed: impl Display) -> anyhow::Result<Bytes>;
 
@@ -61,12 +61,12 @@ impl ReadResponse for anyhow::Result<ApiResponse> {
 }
 
 /// Returns a string field; empty if missing.
-pub(crate) fn text<'a>(value: &'a Value, field: &str) -> &'a str {
+pub fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
 }
 
 /// Returns a list field; empty if missing.
-pub(crate) fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
+pub fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
     value[field].as_array().map_or(&[], Vec::as_slice)
 }
 

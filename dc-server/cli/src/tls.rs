@@ -21,7 +21,7 @@ use super::{
 const DOMAIN: Flag = Flag::new("domain=name", "DNS domain of the cluster. The default is consul.");
 
 /// Five years, as in Consul.
-pub(super) const CA_DAYS: u32 = 5 * 365;
+pub const CA_DAYS: u32 = 5 * 365;
 
 pub(super) const CA_CREATE: CliCommand = CliCommand {
     name: "tls ca create",
@@ -75,7 +75,7 @@ fn permitted_names(args: &ParsedArgs, domain: &str) -> anyhow::Result<Vec<String
 }
 
 /// One year, as in Consul.
-pub(super) const CERTIFICATE_DAYS: u32 = 365;
+pub const CERTIFICATE_DAYS: u32 = 365;
 
 /// Maximum number of certificates of a kind in a directory, which limits the search for a free
 /// file name.

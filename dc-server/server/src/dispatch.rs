@@ -123,6 +123,8 @@ pub struct Features {
     pub confirmation: NodeConfirmation,
     pub autopilot: AutopilotHandle,
     pub acl_replication: ReplicationStatus,
+    /// The setting `acl.bootstrap_sha256`.
+    pub bootstrap_sha256: Option<String>,
     pub mesh: MeshConfig,
     /// The key in the setting `encrypt`, in base64.
     pub gossip_key: Confidential<Option<Text>>,
@@ -164,7 +166,13 @@ impl Dispatcher {
             lookups: failover,
             mesh: Arc::new(MeshRequests { context: context(), config: features.mesh, traffic }),
             keyring: Keyring::new(context(), features.gossip_key.0),
-            acl: AclRequests { context: context(), replication, key_sets, data_dir },
+            acl: AclRequests {
+                context: context(),
+                replication,
+                key_sets,
+                data_dir,
+                bootstrap_sha256: features.bootstrap_sha256,
+            },
             cluster: ClusterRequests {
                 context: context(),
                 autopilot: autopilot.clone(),

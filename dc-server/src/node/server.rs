@@ -174,6 +174,7 @@ fn start_features(
         confirmation,
         autopilot: autopilot.clone(),
         acl_replication: replication.clone(),
+        bootstrap_sha256: config.acl.bootstrap_sha256.clone(),
         mesh: config.mesh.server.clone(),
         gossip_key: gossip_keys::configured(config),
         data_dir: config.data_dir.clone(),

@@ -30,7 +30,7 @@ use serde_json::{Map, Value};
 pub use crate::timestamp::Timestamp;
 pub use builtin::{ANONYMOUS_SECRET, GLOBAL_MANAGEMENT_ID, builtin, builtins, is_reserved};
 pub use grants::{Grants, Link, NodeIdentity, ServiceIdentity, TemplatedPolicy};
-pub use policy::{Policy, content_hash};
+pub use policy::{Policy, content_hash, sha256_hex};
 pub use token::{Role, Token};
 
 use crate::{catalog::Text, rpc::acl::AclKind};

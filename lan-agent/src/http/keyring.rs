@@ -68,7 +68,9 @@ pub(super) async fn change(
         return Err(RequestError::bad_request("Missing Key in the request body"));
     }
     let dcs = selected_datacenters(&cx).await?;
-    call_all(&cx, dcs, request(Confidential(key))).await?;
+    let change = request(Confidential(key));
+    call_all(&cx, dcs, if cx.query.is_true("force") { change.into_forced() } else { change })
+        .await?;
     Ok(ApiReply::empty())
 }
 

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use api::{
-    acl::{Access, Permission, Resource},
+    acl::{Access, Permission, Resource, Secret},
     catalog::{
         AnswerFormat, CatalogLookup, CheckStatus, InstanceWithChecks, LookupSubject, Selection,
         Trust,
@@ -47,10 +47,24 @@ pub(super) async fn answer_public(cx: RequestContext) -> ApiResult {
         let text = format!("?{name} is not possible on this port, only {accepted}");
         return Err(RequestError::bad_request(text));
     }
-    answer(cx).await
+
+    // Many load balancers cannot send a token. Without one, they only learn about the services of this machine.
+    let service = cx.name(MISSING_SERVICE)?;
+    let is_registered = cx
+        .agent
+        .local
+        .read(|state| state.services().any(|entry| is_same_name(&entry.service.name, &service)));
+    let uses_dns_token = is_registered && cx.client_token().is_empty();
+    let token = uses_dns_token.then(|| cx.agent.config.tokens.current().for_dns().clone());
+    answer_with(cx, token).await
 }
 
 pub(super) async fn answer(cx: RequestContext) -> ApiResult {
+    answer_with(cx, None).await
+}
+
+/// `token` replaces the token of the request.
+async fn answer_with(cx: RequestContext, token: Option<Secret>) -> ApiResult {
     let service = cx.name(MISSING_SERVICE)?;
     let home = &cx.agent.config.me.dc;
     if let Some(dc) = cx.remote_datacenter()? {
@@ -65,9 +79,10 @@ pub(super) async fn answer(cx: RequestContext) -> ApiResult {
         selection: selection(&cx),
         format: AnswerFormat::Records,
     };
-    let request =
+    let mut request =
         LookupRequest { is_probe: true, ..cx.lookup_request(lookup, CachePolicy::IfRequested)? };
-    let token = request.key.token.clone();
+    let token = token.unwrap_or(request.key.token);
+    request.key.token = token.clone();
     let whole_service = CatalogLookup::records(subject).into();
     let whole_service = CacheKey { lookup: whole_service, ..request.key.clone() };
     let is_consistent = request.consistency == Consistency::Consistent;

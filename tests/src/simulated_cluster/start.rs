@@ -180,6 +180,7 @@ impl NodeStart {
             sessions: spawned(task::start(raft.clone())),
             autopilot: autopilot.clone(),
             acl_replication: ReplicationStatus::new(self.acl.enabled),
+            bootstrap_sha256: None,
             mesh: Default::default(),
             gossip_key: Confidential(self.gossip_key.clone()),
             data_dir: None,

@@ -18,10 +18,13 @@ mod saver;
 mod settings;
 mod storage;
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{
+    collections::BTreeMap, convert::Infallible, future::pending, path::Path, time::Duration,
+};
 
 use anyhow::{Context, bail};
 use client::{AgentConnection, ApiRequest};
+use serde_json::json;
 use tokio::{sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -33,7 +36,7 @@ use self::{
     storage::Storage,
 };
 use super::super::{CliCommand, Invocation, interrupt::Interrupt, lock::task::run_locked};
-use crate::{account::is_trial, api_client::ApiClient, logging};
+use crate::{account::is_trial, api_client::ApiClient, flags::ParsedArgs, logging};
 
 pub(crate) const COMMAND: CliCommand = CliCommand {
     name: "snapshot agent",
@@ -56,6 +59,22 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause before the agent is asked again, or competes for the lock again. Others that wait for the
 /// lock get it at once.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
+
+/// Checks a configuration file, and returns the ACL rules that it needs. `None` if it has its own token.
+pub fn acl_rules(file: &Path) -> anyhow::Result<Option<String>> {
+    let flags = vec![("config-file", file.to_string_lossy().into_owned())];
+    let mut args = ParsedArgs { flags, ..ParsedArgs::default() };
+    config_files::apply(&mut args)?;
+    let Settings { lock_key, service, .. } = Settings::new(&args, &BTreeMap::new())?;
+    Ok(args.text("token").is_none().then(|| {
+        format!(
+            "acl = \"write\"\nkey {} {{ policy = \"write\" }}\nsession_prefix \"\" {{ policy = \"write\" }}\n\
+             service {} {{ policy = \"write\" }}",
+            json!(lock_key),
+            json!(service)
+        )
+    }))
+}
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut args = call.args.clone();

@@ -20,7 +20,10 @@ use crate::{
         global_logins::GlobalLogins,
         login::{self, KeySets, LoginContext},
         read::{self, ReadContext},
-        write::{self, Prepared, WriteContext},
+        write::{
+            self, Prepared, WriteContext,
+            bootstrap::{self, BootstrapObstacle},
+        },
     },
     context::{Context, retry::RetryReason},
     query,
@@ -38,6 +41,8 @@ pub(crate) struct AclRequests {
     pub(crate) key_sets: KeySets,
     /// Where operators permit another bootstrap; `None` for servers that store nothing.
     pub(crate) data_dir: Option<PathBuf>,
+    /// The hash of the only secret that a first bootstrap accepts.
+    pub(crate) bootstrap_sha256: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -208,10 +213,15 @@ impl AclRequests {
             AclChange::Bootstrap(body) => {
                 let data_dir = data_dir.as_deref();
                 let obstacle = match cx.acl.reset_index() {
-                    None => bootstrap_guard::find_obstacle(&self.context, request).await,
                     Some(_) => None,
+                    None if !bootstrap::has_secret(body, self.bootstrap_sha256.as_deref())? => {
+                        Some(BootstrapObstacle::OtherSecret)
+                    }
+                    None => bootstrap_guard::find_obstacle(&self.context, request)
+                        .await
+                        .map(BootstrapObstacle::OtherDatacenter),
                 };
-                let op = write::bootstrap::prepare(body, cx, obstacle, data_dir, random).await?;
+                let op = bootstrap::prepare(body, cx, obstacle, data_dir, random).await?;
                 Prepared::Write(op)
             }
             AclChange::Login(body) => {

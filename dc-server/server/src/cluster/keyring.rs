@@ -1,7 +1,8 @@
 //! Lists and changes the gossip keys of the datacenter, as the leader.
 //!
 //! A change that could exclude agents first waits until all live ones are ready for it. If some are
-//! not in time, the request fails and names them, and nothing changes.
+//! not in time, the request fails and names them, and nothing changes. A forced request goes ahead:
+//! an agent with a valid certificate gets the keys later, and a stolen one stays out.
 //!
 //! A datacenter without a key gets a generated one. That takes a single write, which earlier versions
 //! understand, too. The members keep in contact by themselves while they switch to it.
@@ -229,15 +230,18 @@ impl Keyring {
             self.context.raft.confirm_leadership(ReadConsistency::Lease).await?;
             let current = self.gossip_keys();
             let Some(change) = plan(&current, request)? else { return Ok(()) };
-            if let Some(index) = change.required_index {
-                self.wait_for_agents(index, deadline).await?;
+            if let Some(index) = change.required_index
+                && let Err(error) = self.wait_for_agents(index, deadline).await
+                && !request.is_forced()
+            {
+                return Err(error.into());
             }
             let op = WriteOp::SetGossipKeys { keys: change.keys, index: current.index() };
             // Without a request ID: a repeated request is decided anew.
             let applied = self.context.raft.write(LogCommand::new(None, &op)).await?;
             if applied == ApplyResult::Done(true) {
                 info!(change = name(request), "gossip keys of the datacenter changed");
-                if matches!(request, KeyringRequest::Remove(_)) {
+                if matches!(request, KeyringRequest::Remove(_) | KeyringRequest::ForceRemove(_)) {
                     let deadline = deadline.min(Instant::now() + REMOVAL_TIMEOUT);
                     // The removal is stored, so late agents are no error: they still load it.
                     let _late = self.wait_for_agents(self.gossip_keys().index(), deadline).await;
@@ -263,7 +267,7 @@ impl Keyring {
                 return Err(RpcError::Failed(format!(
                     "nothing was changed, because these agents would be lost: {behind}. They have \
                      not loaded the current gossip keys yet. Repeat the request when they have, or \
-                     stop them. Agents of versions without keyring must be upgraded first"
+                     add -force to go ahead without them"
                 )));
             }
         }
@@ -349,6 +353,8 @@ fn normalized(request: &KeyringRequest) -> KeyringRequest {
         KeyringRequest::Install(key) => KeyringRequest::Install(normalize(key)),
         KeyringRequest::Use(key) => KeyringRequest::Use(normalize(key)),
         KeyringRequest::Remove(key) => KeyringRequest::Remove(normalize(key)),
+        KeyringRequest::ForceUse(key) => KeyringRequest::ForceUse(normalize(key)),
+        KeyringRequest::ForceRemove(key) => KeyringRequest::ForceRemove(normalize(key)),
     }
 }
 
@@ -356,8 +362,8 @@ fn name(request: &KeyringRequest) -> &'static str {
     match request {
         KeyringRequest::List => "list",
         KeyringRequest::Install(_) => "install",
-        KeyringRequest::Use(_) => "use",
-        KeyringRequest::Remove(_) => "remove",
+        KeyringRequest::Use(_) | KeyringRequest::ForceUse(_) => "use",
+        KeyringRequest::Remove(_) | KeyringRequest::ForceRemove(_) => "remove",
     }
 }
 

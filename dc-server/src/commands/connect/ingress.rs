@@ -47,7 +47,7 @@ const FLAGS: fn() -> Vec<Flag> = cli::flags! {
     GATEWAY_MODE,
 };
 
-pub(super) fn role(args: &ParsedArgs) -> anyhow::Result<Role> {
+pub(in crate::commands) fn role(args: &ParsedArgs) -> anyhow::Result<Role> {
     let service = args.text("service").unwrap_or("ingress-gateway");
     // The gateway authenticates nobody. A registration must not send other machines to loopback unasked.
     let default_ip = (!args.is_set("register")).then_some(Ipv4Addr::LOCALHOST);

@@ -29,6 +29,7 @@ use crate::config::{
 pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("acl", Block),
     used("acl.enabled", Bool),
+    used("acl.bootstrap_sha256", Text),
     used("acl.default_policy", Text),
     used("acl.down_policy", Text),
     used("acl.policy_ttl", Time).default_time(TTL),
@@ -77,6 +78,8 @@ pub struct AclOptions {
     /// The first leader of the primary datacenter creates a token with this secret and all
     /// permissions. Empty: none is created.
     pub initial_management: Secret,
+    /// The SHA-256 hash of the only secret that a first bootstrap accepts. `None` accepts any.
+    pub bootstrap_sha256: Option<String>,
     /// Tokens for requests of the agent itself.
     pub tokens: TokenValues,
     /// Whether tokens that are set through the API are saved in the data directory.
@@ -86,7 +89,8 @@ pub struct AclOptions {
 /// Shows `hidden` instead of secrets, and omits tokens that are not set.
 impl Serialize for AclOptions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Self { settings, initial_management, tokens, token_persistence } = self;
+        let Self { settings, initial_management, bootstrap_sha256, tokens, token_persistence } =
+            self;
         let own = TokenName::ALL.map(|name| (name.as_str(), tokens.get(name)));
         let all = own.into_iter().chain([("initial_management", initial_management)]);
         let tokens: Map<_, _> = all
@@ -95,6 +99,7 @@ impl Serialize for AclOptions {
             .collect();
         let shown = json!({
             "enabled": settings.enabled,
+            "bootstrap_sha256": bootstrap_sha256,
             "default_policy": settings.default_policy.as_str(),
             "down_policy": settings.down_policy.as_str(),
             "token_ttl": duration::format(settings.token_ttl),
@@ -144,6 +149,7 @@ impl ConfigBuilder<'_> {
                 enable_mesh_gateway_policy: self.bool("acl.enable_mesh_gateway_policy"),
             },
             initial_management: self.secret("acl.tokens.initial_management"),
+            bootstrap_sha256: self.parse("acl.bootstrap_sha256", parse_sha256),
             tokens: TokenValues {
                 default: self.secret("acl.tokens.default"),
                 agent: self.secret("acl.tokens.agent"),
@@ -160,4 +166,11 @@ impl ConfigBuilder<'_> {
     fn secret(&self, path: &str) -> Secret {
         Secret::new(self.text(path).unwrap_or_default())
     }
+}
+
+fn parse_sha256(text: &str) -> Result<String, String> {
+    if text.len() == 64 && text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Ok(text.to_ascii_lowercase());
+    }
+    Err("expected 64 hexadecimal digits, as from `printf %s SECRET | sha256sum`".to_owned())
 }

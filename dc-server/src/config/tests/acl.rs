@@ -57,7 +57,13 @@ fn every_acl_key_has_an_effect() {
         enable_mesh_gateway_policy: true,
     };
     let initial_management = Secret::new("m");
-    let expected = AclOptions { settings, initial_management, tokens, token_persistence: true };
+    let expected = AclOptions {
+        settings,
+        initial_management,
+        bootstrap_sha256: None,
+        tokens,
+        token_persistence: true,
+    };
     assert_eq!(loaded.agent.acl, expected);
 }
 

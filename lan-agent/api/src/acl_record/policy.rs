@@ -45,7 +45,7 @@ impl Policy {
     /// Creates the policy that an identity or a templated policy stands for. It is never stored.
     pub fn synthetic(source: &TemplatedPolicy) -> Self {
         let rules = template::render(&source.template_name, source.name()).unwrap_or_default();
-        let id: String = HEXLOWER.encode(&sha256(rules.as_bytes()));
+        let id = sha256_hex(rules.as_bytes());
         let description =
             format!("synthetic policy generated from templated policy: {}", source.template_name);
         let policy = Self {
@@ -68,6 +68,11 @@ impl Policy {
 /// secrets.
 pub fn content_hash(content: &[u8]) -> String {
     STANDARD.encode(sha256(content))
+}
+
+/// Returns the SHA-256 hash in the form that `sha256sum` prints.
+pub fn sha256_hex(bytes: &[u8]) -> String {
+    HEXLOWER.encode(&sha256(bytes))
 }
 
 fn sha256(bytes: &[u8]) -> Vec<u8> {

@@ -19,11 +19,27 @@ pub enum KeyringRequest {
     Use(Confidential<Text>),
     /// Removes a key that is no longer used.
     Remove(Confidential<Text>),
+    /// Like `Use`, but goes ahead without the agents that are not ready in time.
+    ForceUse(Confidential<Text>),
+    /// Like `Remove`, but goes ahead without the agents that are not ready in time.
+    ForceRemove(Confidential<Text>),
 }
 
 impl KeyringRequest {
     pub fn is_read_only(&self) -> bool {
         matches!(self, KeyringRequest::List)
+    }
+
+    pub fn is_forced(&self) -> bool {
+        matches!(self, KeyringRequest::ForceUse(_) | KeyringRequest::ForceRemove(_))
+    }
+
+    pub fn into_forced(self) -> Self {
+        match self {
+            KeyringRequest::Use(key) => KeyringRequest::ForceUse(key),
+            KeyringRequest::Remove(key) => KeyringRequest::ForceRemove(key),
+            other => other,
+        }
     }
 }
 

@@ -1,15 +1,18 @@
 //! The first management token.
 //!
-//! It can be created once, by anyone. If it is lost, an operator proves access to the leader's disk:
-//! the rejected request names the reset index, and a file in the data directory with this index
-//! permits to create another one. The file is deleted before it is used, so that it can't take
-//! effect again after a backup was restored. The index 0 permits a first bootstrap although another datacenter may have tokens.
+//! It can be created once: by anyone, or only with the secret whose hash the servers know. If it is
+//! lost, an operator proves access to the leader's disk: the rejected request names the reset index,
+//! and a file in the data directory with this index permits to create another one. The file is deleted
+//! before it is used, so that it can't take effect again after a backup was restored. The index 0
+//! permits a first bootstrap despite a [`BootstrapObstacle`].
 
 use std::{io, path::Path};
 
 use api::{
     acl::Secret,
-    acl_record::{AclDefinition, GLOBAL_MANAGEMENT_ID, Grants, Link, Timestamp, Token, fields},
+    acl_record::{
+        AclDefinition, GLOBAL_MANAGEMENT_ID, Grants, Link, Timestamp, Token, fields, sha256_hex,
+    },
     rpc::RpcError,
 };
 use primitives::text;
@@ -24,12 +27,27 @@ use super::{WriteContext, new_id, token::check_new_id};
 /// Name of the file in the data directory, as in Consul.
 const RESET_FILE: &str = "acl-bootstrap-reset";
 
+/// Why a first bootstrap needs the reset file.
+pub enum BootstrapObstacle {
+    /// The request lacks the secret of `acl.bootstrap_sha256`.
+    OtherSecret,
+    /// Says why another datacenter may have tokens.
+    OtherDatacenter(String),
+}
+
+/// Tells whether the request has the secret with this hash. Without a hash, every request passes.
+pub fn has_secret(body: &str, sha256: Option<&str>) -> Result<bool, RpcError> {
+    let fields = fields::parse(body, fields::BOOTSTRAP)?;
+    let secret = fields.get("BootstrapSecret").and_then(Value::as_str);
+    Ok(sha256.is_none_or(|hash| secret.is_some_and(|secret| sha256_hex(secret.as_bytes()) == hash)))
+}
+
 /// Returns the command that creates the first management token. `body` is empty or contains its
-/// secret. `obstacle` says why a first bootstrap needs the file, too. `data_dir` is `None` for servers that store nothing.
+/// secret. `data_dir` is `None` for servers that store nothing.
 pub async fn prepare(
     body: &str,
     cx: WriteContext<'_>,
-    obstacle: Option<String>,
+    obstacle: Option<BootstrapObstacle>,
     data_dir: Option<&Path>,
     random: &mut StdRng,
 ) -> Result<WriteOp, RpcError> {
@@ -42,7 +60,7 @@ pub async fn prepare(
     let reset_index = cx.acl.reset_index().unwrap_or(0);
     let refusal = match cx.acl.reset_index() {
         Some(index) => Some(no_longer_allowed(index)),
-        None => obstacle.map(|obstacle| not_allowed_yet(&obstacle)),
+        None => obstacle.map(not_allowed_yet),
     };
     match (refusal, data_dir) {
         (None, _) => {}
@@ -115,10 +133,20 @@ async fn use_reset_file(path: &Path, expected: u64, refusal: RpcError) -> Result
         .map_err(|error| RpcError::Failed(format!("cannot delete {}: {error}", path.display())))
 }
 
-fn not_allowed_yet(obstacle: &str) -> RpcError {
+fn not_allowed_yet(obstacle: BootstrapObstacle) -> RpcError {
+    let reason = match obstacle {
+        BootstrapObstacle::OtherSecret => {
+            "the servers only accept the secret of acl.bootstrap_sha256. \
+             Run \"causeway setup tokens\", or pass that secret. If it is lost"
+                .to_owned()
+        }
+        BootstrapObstacle::OtherDatacenter(reason) => format!(
+            "{reason}. Use an existing token once it has been copied. If the other datacenters are lost for good"
+        ),
+    };
     RpcError::Denied(format!(
-        "Permission denied: ACL bootstrap not allowed, because {obstacle}. Use an existing token once it has been copied. \
-         If the other datacenters are lost for good, write 0 to the file {RESET_FILE} in the data directory of the leader"
+        "Permission denied: ACL bootstrap not allowed, because {reason}, write 0 to the file {RESET_FILE} in the \
+         data directory of the leader"
     ))
 }
 

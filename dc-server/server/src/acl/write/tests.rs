@@ -361,13 +361,26 @@ fn an_agent_gets_the_same_token_again() {
     assert_eq!(&*id.id, text(&token, "AccessorID"));
 }
 
+#[test]
+fn a_bootstrap_hash_admits_only_its_secret() {
+    // From `printf %s abc | sha256sum`.
+    let hash = Some("ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
+    let body = |secret| json!({ "BootstrapSecret": secret }).to_string();
+    assert_eq!(bootstrap::has_secret(&body("abc"), hash), Ok(true));
+    for other in [body("abd"), body(""), String::new()] {
+        assert_eq!(bootstrap::has_secret(&other, hash), Ok(false), "{other}");
+        assert_eq!(bootstrap::has_secret(&other, None), Ok(true), "{other}");
+    }
+}
+
 #[tokio::test]
 async fn a_first_bootstrap_with_an_obstacle_needs_the_reset_index_0() {
     let dc = TestDatacenter::new(true);
     let dir = tempfile::tempdir().unwrap();
     let mut random = StdRng::seed_from_u64(5);
     let mut bootstrap = async || {
-        let obstacle = Some("dc2 does not answer".to_owned());
+        let obstacle =
+            Some(bootstrap::BootstrapObstacle::OtherDatacenter("dc2 does not answer".to_owned()));
         bootstrap::prepare("", dc.context(), obstacle, Some(dir.path()), &mut random).await
     };
 

@@ -69,17 +69,19 @@ pub(super) fn plan(
             keys.push(key.0.clone());
             None
         }
-        KeyringRequest::Use(key) => match position(key).ok_or(KeyChangeError::NotInstalled)? {
-            0 => return Ok(None),
-            position => {
-                keys[..=position].rotate_right(1);
-                Some(current.keys()[position].since)
+        KeyringRequest::Use(key) | KeyringRequest::ForceUse(key) => {
+            match position(key).ok_or(KeyChangeError::NotInstalled)? {
+                0 => return Ok(None),
+                position => {
+                    keys[..=position].rotate_right(1);
+                    Some(current.keys()[position].since)
+                }
             }
-        },
-        KeyringRequest::Remove(key) if primary.key == *key => {
+        }
+        KeyringRequest::Remove(key) | KeyringRequest::ForceRemove(key) if primary.key == *key => {
             return Err(KeyChangeError::IsPrimary);
         }
-        KeyringRequest::Remove(key) => {
+        KeyringRequest::Remove(key) | KeyringRequest::ForceRemove(key) => {
             let Some(position) = position(key) else { return Ok(None) };
             keys.remove(position);
             Some(current.primary_since())

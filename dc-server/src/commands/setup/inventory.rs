@@ -1,10 +1,10 @@
-//! The file in which an operator lists datacenters and machines.
+//! The file in which an operator lists datacenters, machines and their configuration files.
 //!
 //! Names end up in file names, scripts, configurations and ACL rules. They are therefore restricted to
 //! characters that have no special meaning in any of these. Every error names its line.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
@@ -24,6 +24,8 @@ pub(super) struct Inventory {
     /// In the order of the file, like the agents.
     pub datacenters: Vec<Datacenter>,
     pub agents: Vec<Agent>,
+    /// The paths of the user's files, by the name of the agent that gets them.
+    pub files: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// The receiver of one bundle: a machine, or a pool of machines.
@@ -48,7 +50,7 @@ impl Inventory {
     pub(super) fn parse(text: &str) -> Result<Self, DocumentError> {
         // Text that was copied from a web page can have non-breaking spaces.
         document::read(&text.replace('\u{a0}', " "), |root| {
-            root.check_keys(&["primary", "datacenter"])?;
+            root.check_keys(&["primary", "datacenter", "files"])?;
             let tables = root.section("datacenter").ok().flatten();
             let Some(tables) = tables.filter(|tables| !tables.keys().is_empty()) else {
                 return Err(root.error(
@@ -70,7 +72,9 @@ impl Inventory {
                     format!("must name a datacenter of this file, as in primary = \"{first}\"");
                 return Err(root.error("primary", reason));
             };
-            Ok(Self { primary: primary.clone(), datacenters, agents: reader.agents })
+            let files = root.section("files")?.map(|table| read_files(&table, &reader.agents));
+            let files = files.transpose()?.unwrap_or_default();
+            Ok(Self { primary: primary.clone(), datacenters, agents: reader.agents, files })
         })
         .map_err(explain_syntax)
     }
@@ -91,6 +95,22 @@ impl Agent {
             Placement::Machine(address) => Some(address),
             Placement::Pool(_) => None,
         }
+    }
+
+    /// Tells whether an agent with this bundle can have the node name.
+    pub(super) fn has_node(&self, node: &str) -> bool {
+        let node = node.to_ascii_lowercase();
+        match &self.placement {
+            Placement::Machine(_) => node == self.name,
+            Placement::Pool(prefix) => node.starts_with(prefix),
+        }
+    }
+
+    /// Tells whether a receiver in `[files]` includes this agent.
+    fn is_selected_by(&self, receiver: &str) -> bool {
+        let receiver = receiver.to_ascii_lowercase();
+        [&self.name, self.dc.as_str(), &format!("{}s", self.role)].contains(&receiver.as_str())
+            || self.placement == Placement::Pool(receiver)
     }
 
     /// Tells whether a node of this agent can have a name with the prefix.
@@ -226,6 +246,35 @@ impl InventoryReader {
         Err(table
             .error(key, format!("{value} is already used in line {line}: change one of the two")))
     }
+}
+
+fn read_files(
+    table: &DocumentSection<'_, '_>,
+    agents: &[Agent],
+) -> Result<BTreeMap<String, BTreeSet<String>>, DocumentError> {
+    let mut files = BTreeMap::<_, BTreeSet<_>>::new();
+    for path in table.keys() {
+        // TOML reads a name with dots as nested tables.
+        let receivers = table.texts(path).map_err(|_| {
+            let example = r#""web.hcl" = ["dc1-web1"]"#;
+            table.error(path, format!("write the file in quotes, with its receivers: {example}"))
+        })?;
+        for receiver in receivers {
+            let selected =
+                Vec::from_iter(agents.iter().filter(|agent| agent.is_selected_by(receiver)));
+            if selected.is_empty() && receiver != "clients" {
+                let reason = format!(
+                    "{receiver:?} is not in this file: name a machine, a pool or a datacenter, or write \
+                     \"servers\" or \"clients\""
+                );
+                return Err(table.error(path, reason));
+            }
+            for agent in selected {
+                files.entry(agent.name.clone()).or_default().insert(path.to_owned());
+            }
+        }
+    }
+    Ok(files)
 }
 
 /// The TOML parser names no remedy. For an address without quotes, it only reports an invalid number.

@@ -4,9 +4,8 @@
 //! ahead, that is far enough from the days of the others: three new datacenters get 365, 395 and 425
 //! days. If the CA expires before that day, the datacenter gets the last free day that the CA covers.
 
+use cli::tls::CERTIFICATE_DAYS;
 use time::{Date, Duration};
-
-use crate::tls::CERTIFICATE_DAYS;
 
 /// Time to notice one expired datacenter, and to renew the next.
 const GAP_DAYS: i64 = 30;

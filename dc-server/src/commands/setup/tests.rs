@@ -2,18 +2,20 @@
 
 use std::{collections::BTreeMap, fs, io, os::unix::fs::PermissionsExt, process::ExitCode};
 
+use cli::{Io, StartContext};
 use expect_test::expect;
 use tempfile::TempDir;
 use time::macros::date;
 
 use super::{
-    bundle::fingerprint,
+    bundle::Bundle,
+    directory::SetupDirectory,
     inventory::Inventory,
     secrets::{Renewal, Secrets},
 };
-use crate::{Io, StartContext};
+use crate::commands::COMMANDS;
 
-const FILE: &str = r#"primary = "dc1"
+pub(super) const FILE: &str = r#"primary = "dc1"
 [datacenter.dc1]
 servers = { s1 = "10.1.0.1" }
 pools = ["batch-"]
@@ -22,21 +24,21 @@ servers = { s2 = "10.2.0.1" }
 "#;
 const CLIENT: &str = "clients = { web = '10.2.1.1' }";
 
-struct Workstation(TempDir);
+pub(super) struct Workstation(TempDir);
 
 impl Workstation {
     fn new() -> Self {
         Self(TempDir::new().unwrap())
     }
 
-    fn rendered() -> Self {
+    pub(super) fn rendered() -> Self {
         let workstation = Self::new();
         workstation.render(FILE, &[]).unwrap();
         workstation
     }
 
     /// Returns the names of the changed bundles, or the error. Asserts that an error changes no file.
-    fn render(&self, file: impl AsRef<[u8]>, flags: &[&str]) -> Result<String, String> {
+    pub(super) fn render(&self, file: impl AsRef<[u8]>, flags: &[&str]) -> Result<String, String> {
         fs::write(self.0.path().join("f.toml"), file).unwrap();
         let before = self.files();
         let args = [&["setup", "render"], flags, &["f.toml"]]
@@ -44,10 +46,14 @@ impl Workstation {
             .into_iter()
             .map(Into::into)
             .collect();
-        let start =
-            StartContext { args, working_dir: self.0.path().to_owned(), ..StartContext::default() };
+        let start = StartContext {
+            args,
+            working_dir: self.0.path().to_owned(),
+            commands: COMMANDS,
+            ..StartContext::default()
+        };
         let mut err = Vec::new();
-        if crate::execute(&start, Io::new(&mut io::empty(), &mut io::sink(), &mut err))
+        if cli::execute(&start, Io::new(&mut io::empty(), &mut io::sink(), &mut err))
             != ExitCode::SUCCESS
         {
             assert!(self.files() == before);
@@ -71,6 +77,42 @@ impl Workstation {
             }
         }
         files
+    }
+
+    pub(super) fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.path().join(name), text).unwrap();
+    }
+
+    pub(super) fn bundle(&self, name: &str) -> Vec<u8> {
+        fs::read(self.0.path().join(format!("bundles/{name}.tar"))).unwrap()
+    }
+
+    /// Returns a colleague's copy of all files.
+    pub(super) fn copy(&self) -> Self {
+        let copy = Self::new();
+        copy.fetch(self, "");
+        copy
+    }
+
+    /// Takes over the files whose paths have the prefix.
+    fn fetch(&self, source: &Self, prefix: &str) {
+        for (name, text) in source.files() {
+            let path = self.0.path().join(&name);
+            if name.starts_with(prefix) && source.0.path().join(&name).is_file() {
+                fs::create_dir_all(path.parent().unwrap()).unwrap();
+                fs::write(path, text).unwrap();
+            }
+        }
+    }
+
+    /// Returns the ACL rules that the user's files need on an agent.
+    fn rules(&self, name: &str) -> String {
+        let inventory = Inventory::parse(&self.files()["f.toml"]).unwrap();
+        let directory = SetupDirectory::lock(self.0.path().to_owned()).unwrap();
+        let bundles = Bundle::all(&directory, &inventory, &self.secrets(), "").unwrap();
+        let bundle = bundles.iter().find(|bundle| bundle.agent.name == name).unwrap();
+        let rules = bundle.application.rules.iter();
+        rules.map(|(purpose, rules)| format!("{purpose}:\n{rules}\n")).collect::<Vec<_>>().concat()
     }
 
     fn secrets(&self) -> Secrets {
@@ -107,17 +149,161 @@ fn a_new_client_or_a_renewal_changes_no_other_bundle() {
 }
 
 #[test]
-fn the_fingerprint_of_a_bundle_changes_with_each_of_its_credentials() {
+fn each_change_of_a_bundle_raises_the_time_of_its_files() {
     let workstation = Workstation::rendered();
-    let inventory = Inventory::parse(FILE).unwrap();
-    let current = || fingerprint(&inventory.agents[0], &workstation.secrets());
+    let time = || {
+        let bundle = workstation.bundle("s1");
+        let mut archive = tar::Archive::new(bundle.as_slice());
+        archive.entries().unwrap().next().unwrap().unwrap().header().mtime().unwrap()
+    };
     let steps = ["-replace-ca=trust", "-replace-ca=sign", "-replace-ca=retire"];
     for flag in ["-renew=dc1", "-replace-token=s1"].into_iter().chain(steps) {
-        let before = current();
+        let before = time();
         workstation.render(FILE, &[flag]).unwrap();
-        assert_ne!(current(), before, "{flag}");
-        assert!(workstation.files()["bundles/s1.tar"].contains(&current()), "{flag}");
+        assert!(time() > before, "{flag}");
     }
+}
+
+#[test]
+fn a_copy_needs_both_the_lock_file_and_the_secrets_of_a_colleague() {
+    let workstation = Workstation::rendered();
+    let [pulled, fetched, diverged] = [(); 3].map(|()| workstation.copy());
+    workstation.render(FILE, &["-replace-token=s1"]).unwrap();
+    diverged.render(FILE, &["-replace-token=s2"]).unwrap();
+
+    for (copy, first, error, second) in [
+        (pulled, "federation.lock", "secrets/ is older", "secrets/"),
+        (fetched, "secrets/", "secrets/ is newer", "federation.lock"),
+        (diverged, "federation.lock", "has diverged", "secrets/"),
+    ] {
+        copy.fetch(&workstation, first);
+        assert!(copy.render(FILE, &[]).unwrap_err().contains(error), "{error}");
+        copy.fetch(&workstation, second);
+        copy.render(FILE, &[]).unwrap();
+        assert!(copy.files() == workstation.files(), "{error}");
+    }
+}
+
+#[test]
+fn a_render_that_was_interrupted_before_the_lock_file_is_completed() {
+    let workstation = Workstation::rendered();
+    let interrupted = workstation.copy();
+    workstation.render(FILE, &["-replace-token=s1"]).unwrap();
+    interrupted.fetch(&workstation, "secrets/");
+    interrupted.write("bundles/.lock", "");
+    assert_eq!(interrupted.render(FILE, &[]).unwrap(), "s1");
+}
+
+#[test]
+fn an_edited_script_stays_and_edited_data_stops_the_command() {
+    let workstation = Workstation::rendered();
+    let script = workstation.files()["install.sh"].replace("root@", "admin@");
+    workstation.write("install.sh", &script);
+    workstation.render(format!("{FILE}{CLIENT}"), &[]).unwrap();
+    assert_eq!(workstation.files()["install.sh"], script);
+
+    for name in ["prometheus/datacenters/all.yml", "bundles/s1.tar"] {
+        workstation.write(name, "edited");
+        let error = workstation.render(format!("{FILE}{CLIENT}"), &[]).unwrap_err();
+        assert!(error.starts_with(&format!("{name} was edited")), "{error}");
+        fs::remove_file(workstation.0.path().join(name)).unwrap();
+    }
+}
+
+#[test]
+fn an_eviction_revokes_every_certificate_of_the_agent_and_only_changes_servers() {
+    let file = format!("{FILE}{CLIENT}");
+    let workstation = Workstation::new();
+    let mut serials = Vec::new();
+    for flags in [&[][..], &["-renew=dc2"], &["-replace-ca=trust"], &["-replace-ca=sign"]] {
+        workstation.render(&file, flags).unwrap();
+        let certificate = &workstation.secrets().agents["web"].tls.certificate;
+        serials.push(certs::ca::CertificateValidity::from_pem(certificate).unwrap().serial);
+    }
+
+    assert_eq!(workstation.render(FILE, &["-remove"]).unwrap(), "s1 s2");
+    let files = workstation.files();
+    assert!(serials.iter().all(|serial| files["secrets/secrets.json"].contains(serial)));
+    assert_eq!(files["bundles/s1.tar"].matches("BEGIN X509 CRL").count(), 2);
+    let dc2 = workstation.secrets().datacenters.into_values().last().unwrap();
+    assert!(files["bundles/s2.tar"].contains(&dc2.evictions.unwrap().gossip_key));
+    assert_eq!(
+        workstation.render(FILE, &["-evict=dc1-pool-batch"]).unwrap(),
+        "dc1-pool-batch s1 s2"
+    );
+}
+
+#[test]
+fn the_files_of_an_application_get_the_smallest_rules() {
+    let workstation = Workstation::rendered();
+    workstation.write(
+        "app.hcl",
+        r#"services { name = "web", port = 80, connect { sidecar_service {} } }
+           services { name = "own", token = "secret" }
+           check { id = "disk", name = "disk", ttl = "1m" }
+           ports { serves = 8580 }
+           addresses { dns = "{{ GetInterfaceIP \"bond7\" }}" }"#,
+    );
+    workstation.write("local-gateway.env", "# It's for the API.\r\nOPTIONS=\"-tcp=db:15432\"\r\n");
+    workstation.write("snapshot-agent.hcl", "snapshot_agent { snapshot { lock_key = \"lock\" } }");
+    let files = "[files]\n'app.hcl' = ['batch-', 'DC2']\n'local-gateway.env' = 's2'\n'snapshot-agent.hcl' = ['s2']";
+    let secrets = workstation.secrets();
+    assert_eq!(workstation.render(format!("{FILE}{files}"), &[]).unwrap(), "dc1-pool-batch s2");
+    assert!(workstation.secrets() == secrets);
+
+    expect![[r#"
+        services:
+        node "s2" { policy = "write" }
+        service "web" { policy = "write" }
+        service "web-sidecar-proxy" { policy = "write" }
+        gateway:
+        node_prefix "" { policy = "read" }
+        service "db" { policy = "read" }
+        service "local-gateway" { policy = "read" }
+        snapshots:
+        acl = "write"
+        key "lock" { policy = "write" }
+        session_prefix "" { policy = "write" }
+        service "consul-snapshot" { policy = "write" }
+    "#]].assert_eq(&workstation.rules("s2"));
+    assert!(
+        workstation
+            .rules("dc1-pool-batch")
+            .contains(r#"node_prefix "batch-" { policy = "write" }"#)
+    );
+    assert!(workstation.files()["bundles/s2.tar"].contains(r#"serves = "0.0.0.0""#));
+}
+
+#[test]
+fn mistakes_in_the_files_of_an_application_are_rejected() {
+    let mistakes = [
+        ("web.hcl", "", "web.hcl = ['s1']"),
+        ("web.hcl", "", "'web.hcl' = ['s9']"),
+        ("agent.hcl", "", "'agent.hcl' = ['s1']"),
+        ("web.yml", "", "'web.yml' = ['s1']"),
+        ("web.hcl", "servise {}", "'web.hcl' = ['s1']"),
+        ("web.hcl", "node_name = \"other\"", "'web.hcl' = ['s1']"),
+        ("web.hcl", "addresses { http = \"0.0.0.0\" }", "'web.hcl' = ['s1']"),
+        ("local-gateway.env", "OPTIONS=-tcp=a:1 -tcp=b:2", "'local-gateway.env' = ['s1']"),
+        ("snapshot-agent.hcl", "snapshot_agent {}", "'snapshot-agent.hcl' = ['clients']"),
+    ];
+    let errors = mistakes.map(|(name, text, line)| {
+        let workstation = Workstation::new();
+        workstation.write(name, text);
+        workstation.render(format!("{FILE}[files]\n{line}"), &[]).unwrap_err()
+    });
+    expect![[r#"
+        f.toml: line 8: files.web: write the file in quotes, with its receivers: "web.hcl" = ["dc1-web1"]
+        f.toml: line 8: files.web.hcl: "s9" is not in this file: name a machine, a pool or a datacenter, or write "servers" or "clients"
+        cannot render the bundle of s1: agent.hcl would replace the generated agent.hcl: rename it
+        cannot render the bundle of s1: web.yml is not a configuration file: its name must end in .hcl or .json, or be local-gateway.env
+        cannot render the bundle of s1: web.hcl:1:1: invalid config key servise, did you mean services?
+        cannot render the bundle of s1: a file sets node_name, datacenter or server: remove that key, because the list of machines decides it
+        cannot render the bundle of s1: insecure settings:
+        the HTTP API on 0.0.0.0:8500 is not encrypted: others can read tokens and data. Set ports.https, and addresses.http to a loopback address or a Unix socket
+        cannot render the bundle of s1: local-gateway.env: "-tcp=b:2" is no variable: write OPTIONS="-tcp=web:8080 -tcp=db:15432", with the quotes
+        cannot render the bundle of dc1-pool-batch: snapshot-agent.hcl: a snapshot contains all tokens, so give this file only to servers, which have them anyway
+    "#]].assert_eq(&errors.concat());
 }
 
 #[test]
@@ -163,7 +349,7 @@ fn missing_outdated_and_damaged_secrets_stop_the_command() {
     let path = workstation.0.path().join("secrets/secrets.json");
     let outdated = fs::read_to_string(&path).unwrap();
     workstation.render(FILE, &["-renew=dc1"]).unwrap();
-    for (content, error) in [(outdated.as_str(), "newer or other secrets"), ("{", "is damaged")] {
+    for (content, error) in [(outdated.as_str(), "secrets/ is older"), ("{", "is damaged")] {
         fs::write(&path, content).unwrap();
         assert!(workstation.render(FILE, &[]).unwrap_err().contains(error));
     }
@@ -177,7 +363,7 @@ fn secrets_are_only_discarded_on_request() {
     let token = workstation.secrets().agents["s2"].token;
     let renamed = FILE.replace("s2", "s3");
     assert!(workstation.render(&renamed, &[]).unwrap_err().contains("no longer lists s2"));
-    assert_eq!(workstation.render(&renamed, &["-remove"]).unwrap(), "s3");
+    assert_eq!(workstation.render(&renamed, &["-remove"]).unwrap(), "s1 s3");
     assert_eq!(workstation.secrets().removed[&token.accessor], "s2");
     assert!(!workstation.files().contains_key("bundles/s2.tar"));
 }

@@ -2,47 +2,57 @@
 //!
 //! All checks precede the first write.
 
-use anyhow::{Context, ensure};
-use host::files::PRIVATE_FILE_MODE;
-use time::{Date, OffsetDateTime};
+use std::collections::BTreeSet;
 
-use super::{
-    authorities::ReplacementStep,
-    bundle,
-    directory::SetupDirectory,
-    inventory::{Agent, Inventory},
-    operator_files,
-    secrets::{Renewal, Secrets},
-};
-use crate::{
+use anyhow::{Context, ensure};
+use cli::{
     CliCommand, Invocation,
     flags::{ArgumentCount, ParsedArgs},
     tls::CERTIFICATE_DAYS,
+};
+use time::{Date, OffsetDateTime};
+use topology::NodeRole;
+use uuid::Uuid;
+
+use super::{
+    authorities::ReplacementStep,
+    bundle::Bundle,
+    directory::{SetupDirectory, StoredState},
+    inventory::{Agent, Inventory},
+    operator_files,
+    rendered_files::{self, FileKind, PendingFiles, RenderedFile},
+    revision::{LOCK_FILE, LockFile},
+    secrets::{Renewal, Secrets},
 };
 
 /// How long before its expiry the command asks to renew a datacenter.
 const REMINDER_DAYS: i64 = 30;
 
-pub(crate) const COMMAND: CliCommand = CliCommand {
+pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
     name: "setup render",
     about: "Write the configuration and certificates of all machines",
     usage: "[options] FILE",
     arguments: ArgumentCount::One,
-    help: "Reads a file that lists datacenters and machines:\n\n    \
+    help: "Reads a file that lists datacenters, machines, and who gets which of your configuration\n\
+           files. The services in these files need no token:\n\n    \
            primary = \"dc1\"\n    [datacenter.dc1]\n    \
            servers = { dc1-s1 = \"10.1.0.1\", dc1-s2 = \"10.1.0.2\", dc1-s3 = \"10.1.0.3\" }\n    \
-           clients = { dc1-web1 = \"10.1.1.1\" }\n    pools   = [\"batch-\"]\n\n\
+           clients = { dc1-web1 = \"10.1.1.1\" }\n    pools   = [\"batch-\"]\n    \
+           [files]\n    \"web.hcl\" = [\"dc1-web1\"]\n\n\
            Beside that file, it writes secrets/, an archive for each machine in bundles/,\n\
-           prometheus/, and the scripts install.sh and connect.sh. It contacts no machine.\n\
-           Repeat these commands after each change of the file:\n\n    \
+           federation.lock, prometheus/, and the scripts install.sh and connect.sh. It contacts no\n\
+           machine. Repeat these commands after each change of a file:\n\n    \
            $ % setup render federation.toml\n    $ ./install.sh\n    $ % setup tokens federation.toml",
-    flags: flags! {
+    flags: cli::flags! {
+        "evict=name" =>
+            "Revoke everything in this bundle, and issue a new one. For a pool that has lost a machine \
+             to a thief. Can be repeated.",
         "renew=datacenter" => "Issue new certificates for this datacenter. Can be repeated.",
         "replace-ca=step" =>
             "Replace the CA in three steps: trust, sign and retire. Install all bundles after each step.",
         "replace-token=name" =>
             "Replace the stolen or revoked token of this bundle, or of Prometheus. Can be repeated.",
-        "remove" => "Discard the secrets of machines, pools and datacenters that the file no longer lists.",
+        "remove" => "Evict the machines, pools and datacenters that the file no longer lists.",
     },
     ..CliCommand::local(run)
 };
@@ -50,9 +60,10 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let (directory, inventory) = SetupDirectory::open(call)?;
     let renewal = parse_renewal(call.args, &inventory)?;
-    let today = OffsetDateTime::now_utc().date();
+    let now = OffsetDateTime::now_utc();
+    let today = now.date();
 
-    let stored = directory.load_secrets()?;
+    let stored = directory.load()?;
     let is_new = stored.is_none();
     let asks_for_change = renewal != Renewal::default() || call.args.is_set("remove");
     ensure!(
@@ -60,33 +71,104 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         "there are no secrets to change beside this file: restore secrets/ from your copy. For a new \
          federation, run the command without options"
     );
-    let previous = stored.map_or_else(|| Secrets::create(today), Ok)?;
+    let (previous, management_token) = match stored {
+        Some(stored) => (stored, directory.management_token()?),
+        None => {
+            // An interrupted first run may have written the token.
+            let token = directory.management_token().unwrap_or_else(|_| Uuid::new_v4().to_string());
+            (StoredState { secrets: Secrets::create(today)?, lock: None }, token)
+        }
+    };
 
-    let unlisted = previous.unlisted(&inventory).join(", ");
+    let unlisted = previous.secrets.unlisted(&inventory).join(", ");
     ensure!(
         unlisted.is_empty() || call.args.is_set("remove"),
-        "the file no longer lists {unlisted} as before. Correct the file, or add -remove to discard \
-         the secrets of these agents"
+        "the file no longer lists {unlisted} as before. Correct the file, or add -remove to evict \
+         these agents"
     );
-    let secrets = previous.updated(&inventory, &renewal, today)?;
+    let secrets = previous.secrets.updated(&inventory, &renewal, today)?;
+    let bundles = Bundle::all(&directory, &inventory, &secrets, &management_token)?;
+    let digests = Bundle::digests(&bundles);
+    let time = now.unix_timestamp().try_into()?;
+    let lock = LockFile::updated(previous.lock.clone(), secrets.revision, digests, time);
+
+    let mut files = operator_files::settings(&inventory, &secrets);
+    for bundle in &bundles {
+        let path = bundle_path(&bundle.agent.name);
+        files.push(RenderedFile::private(path, bundle.archive(&lock)?, FileKind::Data));
+    }
+    let mut pending = PendingFiles::check(&directory, files)?;
 
     if is_new {
-        directory.create_management_token()?;
+        directory.save_management_token(&management_token)?;
     }
-    directory.management_token()?;
-    directory.save_secrets(&secrets)?;
-    if secrets != previous {
-        let verb = if is_new { "Created" } else { "Changed" };
-        call.print(format!("{verb} secrets/. Keep a copy outside your datacenters."))?;
+    directory.begin_render(&secrets, &lock)?;
+    for name in secrets.removed.values().filter(|name| !secrets.agents.contains_key(*name)) {
+        directory.remove(&bundle_path(name))?;
     }
-    if !unlisted.is_empty() {
-        call.print(format!("Removed {unlisted}. \"setup tokens\" deletes the tokens."))?;
+    let scripts = operator_files::scripts();
+    for name in rendered_files::set_aside(&directory, &scripts)? {
+        call.print(format!(
+            "Renamed an outdated script to {name}. Copy your edits, if any, and delete it."
+        ))?;
     }
+    pending.add(scripts)?;
+    for path in &pending.outdated {
+        call.print(format!(
+            "Kept your edited {path}. To get the newer version, delete it and render again."
+        ))?;
+    }
+    let changed = pending.write()?;
+    directory.finish_render()?;
 
-    let changed = write_bundles(&directory, &inventory, &secrets)?;
-    operator_files::write_scripts(&directory, &inventory, &secrets)?;
-    call.print(describe_bundles(&changed, &inventory))?;
-    if operator_files::write_monitoring(&directory, &inventory, &secrets)? {
+    print_changes(call, &previous, &secrets, &lock)?;
+    print_next_steps(call, &inventory, &changed)?;
+    print_expiry(call, &secrets, today)
+}
+
+fn bundle_path(name: &str) -> String {
+    format!("bundles/{name}.tar")
+}
+
+fn print_changes(
+    call: &mut Invocation<'_>,
+    previous: &StoredState,
+    secrets: &Secrets,
+    lock: &LockFile,
+) -> anyhow::Result<()> {
+    if *secrets != previous.secrets {
+        let verb = if previous.secrets.agents.is_empty() { "Created" } else { "Changed" };
+        call.print(format!(
+            "{verb} secrets/. Keep a copy outside your datacenters, and give it to your team."
+        ))?;
+    }
+    if previous.lock.as_ref() != Some(lock) {
+        call.print(format!(
+            "Wrote revision {}. Commit {LOCK_FILE} with your files.",
+            lock.revisions.latest()
+        ))?;
+    }
+    for agent in previous.secrets.evicted_in(secrets) {
+        call.print(format!(
+            "Revoked the bundle of {}. It stays valid until you have run ./install.sh and \"setup tokens\".",
+            agent.name
+        ))?;
+        if agent.role == NodeRole::Server {
+            call.print("If that server was stolen, also replace the CA and all tokens.")?;
+        }
+    }
+    Ok(())
+}
+
+fn print_next_steps(
+    call: &mut Invocation<'_>,
+    inventory: &Inventory,
+    changed: &BTreeSet<String>,
+) -> anyhow::Result<()> {
+    let agents =
+        inventory.agents.iter().filter(|agent| changed.contains(&bundle_path(&agent.name)));
+    call.print(describe_bundles(&Vec::from_iter(agents), inventory))?;
+    if changed.iter().any(|path| path.starts_with("prometheus/")) {
         call.print("Wrote prometheus/. Copy it to the machine that runs Prometheus.")?;
     }
     for dc in &inventory.datacenters {
@@ -96,7 +178,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             ))?;
         }
     }
-    print_expiry(call, &secrets, today)
+    Ok(())
 }
 
 fn parse_renewal(args: &ParsedArgs, inventory: &Inventory) -> anyhow::Result<Renewal> {
@@ -112,29 +194,9 @@ fn parse_renewal(args: &ParsedArgs, inventory: &Inventory) -> anyhow::Result<Ren
     Ok(Renewal {
         datacenters: args.values("renew").map(find).collect::<anyhow::Result<_>>()?,
         tokens: args.values("replace-token").map(str::to_owned).collect(),
+        evicted: args.values("evict").map(str::to_owned).collect(),
         ca_step: args.value("replace-ca").map(str::parse).transpose()?,
     })
-}
-
-/// Returns the agents whose bundles have changed.
-fn write_bundles<'a>(
-    directory: &SetupDirectory,
-    inventory: &'a Inventory,
-    secrets: &Secrets,
-) -> anyhow::Result<Vec<&'a Agent>> {
-    let file = |name: &str| format!("bundles/{name}.tar");
-    for name in secrets.removed.values().filter(|name| !secrets.agents.contains_key(*name)) {
-        directory.remove(&file(name))?;
-    }
-
-    let mut changed = Vec::new();
-    for agent in &inventory.agents {
-        let archive = bundle::archive(agent, inventory, secrets)?;
-        if directory.write(&file(&agent.name), archive, PRIVATE_FILE_MODE)? {
-            changed.push(agent);
-        }
-    }
-    Ok(changed)
 }
 
 /// Says how to install the changed bundles. A datacenter stands for its machines if all have changed.
@@ -164,7 +226,7 @@ fn describe_bundles(changed: &[&Agent], inventory: &Inventory) -> String {
         text += &format!(" To install: ./install.sh {}", targets.join(" "));
     }
     for pool in pools {
-        text += &format!("\nUnpack bundles/{}.tar on all machines of that pool.", pool.name);
+        text += &format!("\nInstall bundles/{}.tar on all machines of that pool first.", pool.name);
     }
     text
 }

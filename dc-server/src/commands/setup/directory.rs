@@ -1,7 +1,8 @@
 //! The directory of the inventory, which also has the secrets and all rendered files.
 //!
-//! One command at a time uses it, and each file is replaced atomically. If the rendered files show that
-//! the secrets are missing or outdated, loading fails: new secrets would not match the running agents.
+//! One command at a time uses it, and each file is replaced atomically. Loading fails unless the secrets
+//! and the lock file belong together: with missing or outdated secrets, a command would undo the
+//! changes of a colleague.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -10,25 +11,34 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail, ensure};
+use cli::Invocation;
 use host::files::{self, PRIVATE_FILE_MODE, new_file};
 use primitives::text;
 use serde::{Serialize, de::DeserializeOwned};
-use uuid::Uuid;
 
 use super::{
     inventory::Inventory,
-    secrets::{Secrets, SecretsRevision},
+    revision::{LOCK_FILE, LockFile},
+    secrets::Secrets,
 };
-use crate::Invocation;
 
 pub(super) const CA_FILE: &str = "secrets/ca.pem";
 pub(super) const MANAGEMENT_TOKEN_FILE: &str = "secrets/management.token";
 const SECRETS_FILE: &str = "secrets/secrets.json";
-const REVISION_FILE: &str = "bundles/.revision";
+
+/// A copy of the lock file that the bundles were rendered from, which `install.sh` compares with the
+/// lock file. It is empty while `render` writes.
+const RENDERED_LOCK_FILE: &str = "bundles/.lock";
 
 pub(super) struct SetupDirectory {
     root: PathBuf,
     _lock: File,
+}
+
+pub(super) struct StoredState {
+    pub secrets: Secrets,
+    /// `None` if the operator has deleted the file, or if an earlier version has rendered the directory.
+    pub lock: Option<LockFile>,
 }
 
 impl SetupDirectory {
@@ -41,15 +51,16 @@ impl SetupDirectory {
         let inventory = Inventory::parse(&text).with_context(|| name.to_owned())?;
 
         let root = path.parent().expect("a readable file has a parent").to_owned();
-        let lock = File::open(root.join("."))
-            .with_context(|| format!("cannot open the directory of {name}"))?;
+        Ok((Self::lock(root)?, inventory))
+    }
+
+    pub(super) fn lock(root: PathBuf) -> anyhow::Result<Self> {
+        let lock = File::open(root.join(".")).context("cannot open the directory of the file")?;
         // Other errors mean that the file system cannot lock directories.
         if let Err(TryLockError::WouldBlock) = lock.try_lock() {
-            bail!(
-                "another setup command is using the directory of {name}: wait until it has ended"
-            );
+            bail!("another setup command is using this directory: wait until it has ended");
         }
-        Ok((Self { root, _lock: lock }, inventory))
+        Ok(Self { root, _lock: lock })
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
@@ -57,9 +68,9 @@ impl SetupDirectory {
     }
 
     /// Returns `None` for a new federation.
-    pub(super) fn load_secrets(&self) -> anyhow::Result<Option<Secrets>> {
+    pub(super) fn load(&self) -> anyhow::Result<Option<StoredState>> {
         let Some(secrets) = self.read_json::<Secrets>(SECRETS_FILE)? else {
-            for name in ["bundles", "prometheus", "connect.sh", "install.sh", CA_FILE] {
+            for name in [LOCK_FILE, "prometheus", "connect.sh", "install.sh", CA_FILE] {
                 ensure!(
                     !self.path(name).exists(),
                     "{name} exists, but {SECRETS_FILE} is missing, and running agents would reject a \
@@ -69,24 +80,35 @@ impl SetupDirectory {
             return Ok(None);
         };
 
-        if let Some(rendered) = self.read_json::<SecretsRevision>(REVISION_FILE)? {
+        let lock = self.read_json::<LockFile>(LOCK_FILE).map_err(|error| {
+            anyhow!(
+                "{error}. After a conflict in git, take your colleague's {LOCK_FILE} and secrets/ as \
+                 they are, and repeat your own change"
+            )
+        })?;
+        if let Some(lock) = &lock
+            && lock.secrets != secrets.revision
+        {
             ensure!(
-                rendered.federation == secrets.revision.federation
-                    && rendered.number <= secrets.revision.number,
-                "bundles/ was rendered from newer or other secrets: restore the latest copy of \
-                 secrets/. If that copy is lost, delete bundles/, render again, and install all bundles"
+                secrets.revision.is_later_than(lock.secrets),
+                "secrets/ is older than {LOCK_FILE}, or has diverged: fetch the secrets/ of revision {} \
+                 from the colleague who has rendered it. Only if they are lost, delete {LOCK_FILE}",
+                lock.revisions.latest()
+            );
+            let was_interrupted =
+                fs::read(self.path(RENDERED_LOCK_FILE)).is_ok_and(|copy| copy.is_empty());
+            ensure!(
+                was_interrupted,
+                "secrets/ is newer than {LOCK_FILE}: run \"git pull\", or ask the colleague who has changed \
+                 secrets/ to commit {LOCK_FILE}. Only if that commit is lost, delete {LOCK_FILE}"
             );
         }
-        Ok(Some(secrets))
+        Ok(Some(StoredState { secrets, lock }))
     }
 
-    /// Keeps the token of an interrupted first run.
-    pub(super) fn create_management_token(&self) -> anyhow::Result<()> {
+    pub(super) fn save_management_token(&self, token: &str) -> anyhow::Result<()> {
         self.exclude_from_git("secrets")?;
-        if !self.path(MANAGEMENT_TOKEN_FILE).exists() {
-            self.write(MANAGEMENT_TOKEN_FILE, format!("{}\n", Uuid::new_v4()), PRIVATE_FILE_MODE)?;
-        }
-        Ok(())
+        self.write(MANAGEMENT_TOKEN_FILE, format!("{token}\n"), PRIVATE_FILE_MODE).map(drop)
     }
 
     pub(super) fn management_token(&self) -> anyhow::Result<String> {
@@ -95,13 +117,20 @@ impl SetupDirectory {
         )
     }
 
-    /// Must precede every file that is rendered from these secrets.
-    pub(super) fn save_secrets(&self, secrets: &Secrets) -> anyhow::Result<()> {
-        self.write_json(SECRETS_FILE, secrets)?;
-        for name in ["secrets", "bundles", "prometheus"] {
+    /// Must precede every file that is rendered from this state.
+    pub(super) fn begin_render(&self, secrets: &Secrets, lock: &LockFile) -> anyhow::Result<()> {
+        for name in ["secrets", "bundles"] {
             self.exclude_from_git(name)?;
         }
-        self.write_json(REVISION_FILE, &secrets.revision)
+        self.write(RENDERED_LOCK_FILE, "", PRIVATE_FILE_MODE)?;
+        self.write_json(SECRETS_FILE, secrets)?;
+        self.write(CA_FILE, secrets.authorities.trusted(), PRIVATE_FILE_MODE)?;
+        self.write(LOCK_FILE, serde_json::to_string_pretty(lock)? + "\n", 0o644)?;
+        self.exclude_from_git("prometheus")
+    }
+
+    pub(super) fn finish_render(&self) -> anyhow::Result<()> {
+        self.write(RENDERED_LOCK_FILE, fs::read(self.path(LOCK_FILE))?, PRIVATE_FILE_MODE).map(drop)
     }
 
     fn exclude_from_git(&self, directory: &str) -> anyhow::Result<()> {

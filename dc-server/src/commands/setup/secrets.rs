@@ -4,13 +4,15 @@
 //! belongs to. All certificates of a datacenter expire together at 00:00 UTC, also those that are added
 //! later. This module only changes values in memory, so an error leaves all files as they were.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
+use api::acl_record::sha256_hex;
 use certs::{
-    ca::{Authority, CertificateSubject, San},
+    ca::{Authority, CertificateSubject, CertificateValidity, San},
     identity::{CONSUL_DOMAIN, Identity},
 };
+use cli::keygen;
 use serde::{Deserialize, Serialize};
 use time::Date;
 use topology::{Datacenter, NodeName};
@@ -21,7 +23,6 @@ use super::{
     expiry::ExpirySchedule,
     inventory::{Agent, Inventory},
 };
-use crate::keygen;
 
 /// No agent can have this name, because it has an upper-case letter.
 pub(super) const METRICS_HOLDER: &str = "Prometheus";
@@ -40,6 +41,15 @@ pub(super) struct Secrets {
     /// The holders of removed and replaced tokens, by accessor ID. They stay listed, because the
     /// restore of a snapshot can bring a deleted token back.
     pub removed: BTreeMap<Uuid, String>,
+    /// The tokens for the user's files are derived from this value, which is in no bundle. So an edit
+    /// of such a file does not change the secrets.
+    #[serde(default)]
+    token_seed: Uuid,
+    #[serde(default)]
+    revoked: Vec<IssuedSerial>,
+    /// The signed lists of the revoked certificates, as PEM.
+    #[serde(default)]
+    pub revocation_lists: String,
 }
 
 /// Reveals an outdated copy of the secrets, and the secrets of another federation.
@@ -48,13 +58,26 @@ pub(super) struct SecretsRevision {
     pub federation: Uuid,
     /// Increases with every change.
     pub number: u64,
+    /// Random, so that two different changes of the same secrets differ.
+    #[serde(default)]
+    pub id: Uuid,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct DatacenterSecrets {
+    /// The first key. Client agents keep it in their bundles, and get later ones from their servers.
     pub gossip_key: String,
     #[serde(with = "iso_date")]
     pub expires: Date,
+    /// `None` until the first eviction.
+    pub evictions: Option<Evictions>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Evictions {
+    /// A key that none of the agents knows.
+    pub gossip_key: String,
+    pub agents: Vec<Agent>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -62,6 +85,17 @@ pub(super) struct AgentSecrets {
     issued_for: Agent,
     pub tls: CertifiedKey,
     pub token: TokenIds,
+    /// The replaced certificates, which a thief may have, too.
+    #[serde(default)]
+    earlier: Vec<IssuedSerial>,
+}
+
+/// Identifies a certificate for as long as it may have to be revoked.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct IssuedSerial {
+    serial: String,
+    #[serde(with = "iso_date")]
+    expires: Date,
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -76,18 +110,23 @@ pub(super) struct Renewal {
     pub datacenters: Vec<Datacenter>,
     /// Names of agents, or [`METRICS_HOLDER`].
     pub tokens: Vec<String>,
+    /// Names of agents that stay in the inventory, but get all their secrets anew.
+    pub evicted: Vec<String>,
     pub ca_step: Option<ReplacementStep>,
 }
 
 impl Secrets {
     pub(super) fn create(today: Date) -> anyhow::Result<Self> {
         Ok(Self {
-            revision: SecretsRevision { federation: Uuid::new_v4(), number: 0 },
+            revision: SecretsRevision { federation: Uuid::new_v4(), number: 0, id: Uuid::nil() },
             authorities: Authorities::create(today)?,
             metrics_token: TokenIds::generate(),
             datacenters: BTreeMap::new(),
             agents: BTreeMap::new(),
             removed: BTreeMap::new(),
+            token_seed: Uuid::nil(),
+            revoked: Vec::new(),
+            revocation_lists: String::new(),
         })
     }
 
@@ -112,6 +151,16 @@ impl Secrets {
         agents.filter(|old| !is_listed(old)).map(|old| old.name.clone()).collect()
     }
 
+    /// Returns the agents of these secrets whose certificates `later` has revoked.
+    pub(super) fn evicted_in<'a>(&'a self, later: &'a Self) -> impl Iterator<Item = &'a Agent> {
+        let is_revoked = |stored: &&AgentSecrets| {
+            stored
+                .serials()
+                .is_ok_and(|serials| serials.iter().any(|own| later.revoked.contains(own)))
+        };
+        self.agents.values().filter(is_revoked).map(|stored| &stored.issued_for)
+    }
+
     /// Returns the secrets for this inventory.
     pub(super) fn updated(
         &self,
@@ -121,9 +170,12 @@ impl Secrets {
     ) -> anyhow::Result<Self> {
         let mut next = self.clone();
         next.datacenters.retain(|dc, _| inventory.datacenters.contains(dc));
-        for name in self.unlisted(inventory) {
-            next.agents.remove(&name);
-            next.removed.insert(self.agents[&name].token.accessor, name);
+        if next.token_seed.is_nil() {
+            next.token_seed = Uuid::new_v4();
+        }
+        let evicted = self.unlisted(inventory).into_iter().chain(renewal.evicted.iter().cloned());
+        for name in BTreeSet::from_iter(evicted) {
+            next.evict(name)?;
         }
 
         if let Some(step) = renewal.ca_step {
@@ -150,10 +202,53 @@ impl Secrets {
             next.replace_token(holder)?;
         }
 
+        if next.revoked != self.revoked || next.authorities != self.authorities {
+            next.sign_revocation_lists(today)?;
+        }
+
         if next != *self {
             next.revision.number += 1;
+            next.revision.id = Uuid::new_v4();
         }
         Ok(next)
+    }
+
+    /// Returns the token of an agent for one purpose. It changes whenever the agent's own token does.
+    pub(super) fn derived_token(&self, agent: &Agent, purpose: &str) -> TokenIds {
+        let own = self.agents[&agent.name].token.accessor;
+        let derive = |part: &str| {
+            let hash = sha256_hex(format!("{} {own} {purpose} {part}", self.token_seed).as_bytes());
+            Uuid::parse_str(&hash[..32]).expect("32 hexadecimal digits are a UUID")
+        };
+        TokenIds { accessor: derive("accessor"), secret: derive("secret") }
+    }
+
+    /// Makes everything invalid that the bundle of an agent contains.
+    fn evict(&mut self, name: String) -> anyhow::Result<()> {
+        let stored = self.agents.remove(&name).with_context(|| {
+            format!("cannot evict {name:?}: use the name of a bundle, such as dc1-web1 or dc1-pool-batch")
+        })?;
+        self.removed.insert(stored.token.accessor, name);
+        self.revoked.extend(stored.serials()?);
+
+        if let Some(dc) = self.datacenters.get_mut(&stored.issued_for.dc) {
+            let mut agents = dc.evictions.take().map(|earlier| earlier.agents).unwrap_or_default();
+            agents.retain(|agent| agent.name != stored.issued_for.name);
+            agents.push(stored.issued_for);
+            dc.evictions = Some(Evictions { gossip_key: keygen::generate()?, agents });
+        }
+        Ok(())
+    }
+
+    fn sign_revocation_lists(&mut self, today: Date) -> anyhow::Result<()> {
+        self.revoked.retain(|issued| issued.expires >= today);
+        let serials = Vec::from_iter(self.revoked.iter().map(|issued| issued.serial.as_str()));
+        self.revocation_lists = if serials.is_empty() {
+            String::new()
+        } else {
+            self.authorities.revocation_lists(&serials, self.revision.number, today)?
+        };
+        Ok(())
     }
 
     fn replace_token(&mut self, holder: &str) -> anyhow::Result<()> {
@@ -179,11 +274,11 @@ impl Secrets {
             )
         })?;
 
-        let gossip_key = match current {
-            Some(stored) => stored.gossip_key,
-            None => keygen::generate()?,
+        let renewed = match current {
+            Some(stored) => DatacenterSecrets { expires, ..stored },
+            None => DatacenterSecrets { gossip_key: keygen::generate()?, expires, evictions: None },
         };
-        self.datacenters.insert(dc.clone(), DatacenterSecrets { gossip_key, expires });
+        self.datacenters.insert(dc.clone(), renewed);
         Ok(())
     }
 
@@ -205,9 +300,29 @@ impl Secrets {
         let issued = ca.issue(&subject.with_local_names(), today.midnight().assume_utc(), days)?;
 
         let tls = CertifiedKey { certificate: issued.certificate_pem, key: issued.key_pem };
-        let token = self.agents.get(name).map_or_else(TokenIds::generate, |stored| stored.token);
-        self.agents.insert(name.clone(), AgentSecrets { issued_for: agent.clone(), tls, token });
+        let (token, mut earlier) = match self.agents.get(name) {
+            Some(stored) => (stored.token, stored.serials()?),
+            None => (TokenIds::generate(), Vec::new()),
+        };
+        earlier.retain(|issued| issued.expires >= today);
+        let renewed = AgentSecrets { issued_for: agent.clone(), tls, token, earlier };
+        self.agents.insert(name.clone(), renewed);
         Ok(())
+    }
+}
+
+impl SecretsRevision {
+    pub(super) fn is_later_than(self, other: Self) -> bool {
+        self.federation == other.federation && self.number > other.number
+    }
+}
+
+impl AgentSecrets {
+    /// Returns the earlier certificates and the current one.
+    fn serials(&self) -> anyhow::Result<Vec<IssuedSerial>> {
+        let CertificateValidity { serial, not_after, .. } =
+            CertificateValidity::from_pem(&self.tls.certificate)?;
+        Ok([&self.earlier[..], &[IssuedSerial { serial, expires: not_after.date() }]].concat())
     }
 }
 

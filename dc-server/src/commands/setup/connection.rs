@@ -4,13 +4,15 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
-use bytes::Bytes;
 use client::{AgentConnection, ApiRequest, ConnectionConfig, response::ApiResponse, token};
 use hyper::Method;
 use serde_json::Value;
 
 /// Short, so that a machine that is down leaves time to try the others.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A change of the gossip keys waits for the agents.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) struct MachineConnector<'a> {
     pub ca_file: PathBuf,
@@ -48,23 +50,17 @@ impl MachineConnection {
         path: &str,
         query: &[(&str, &str)],
     ) -> anyhow::Result<ApiResponse> {
-        self.0.send(ApiRequest::get(path, query), REQUEST_TIMEOUT).await
+        self.0.send(ApiRequest::get(path, query), READ_TIMEOUT).await
     }
 
-    pub(super) async fn put(&mut self, path: &str, body: &Value) -> anyhow::Result<ApiResponse> {
-        self.send(Method::PUT, path, body.to_string().into()).await
-    }
-
-    pub(super) async fn delete(&mut self, path: &str) -> anyhow::Result<ApiResponse> {
-        self.send(Method::DELETE, path, Bytes::new()).await
-    }
-
-    async fn send(
+    pub(super) async fn write(
         &mut self,
         method: Method,
         path: &str,
-        body: Bytes,
+        query: &[(&str, &str)],
+        body: Option<&Value>,
     ) -> anyhow::Result<ApiResponse> {
-        self.0.send(ApiRequest { method, path, query: &[], body }, REQUEST_TIMEOUT).await
+        let body = body.map(Value::to_string).unwrap_or_default().into();
+        self.0.send(ApiRequest { method, path, query, body }, WRITE_TIMEOUT).await
     }
 }

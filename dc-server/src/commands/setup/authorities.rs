@@ -12,12 +12,12 @@
 
 use std::{mem, str::FromStr};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use certs::ca::{Authority, KeyAlgorithm};
+use cli::tls::CA_DAYS;
 use serde::{Deserialize, Serialize};
 use time::Date;
-
-use crate::tls::CA_DAYS;
+use uuid::Uuid;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Authorities {
@@ -43,8 +43,14 @@ pub(super) enum ReplacementStep {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Replacement {
-    Trusted { new: CertifiedKey },
-    Signed { old_certificate: String },
+    Trusted {
+        new: CertifiedKey,
+    },
+    /// The key signs revocation lists. Secrets of version 0.6.0 lack it.
+    Signed {
+        old_certificate: String,
+        old_key: Option<String>,
+    },
 }
 
 impl Authorities {
@@ -67,8 +73,48 @@ impl Authorities {
         match &self.replacement {
             None => signing.clone(),
             Some(Replacement::Trusted { new }) => format!("{signing}{}", new.certificate),
-            Some(Replacement::Signed { old_certificate }) => format!("{old_certificate}{signing}"),
+            Some(Replacement::Signed { old_certificate, .. }) => {
+                format!("{old_certificate}{signing}")
+            }
         }
+    }
+
+    /// Returns a list from each trusted CA, as PEM. Serial numbers are random, so all lists have them all.
+    pub(super) fn revocation_lists(
+        &self,
+        serials: &[&str],
+        number: u64,
+        today: Date,
+    ) -> anyhow::Result<String> {
+        let unfinished = format!(
+            "cannot revoke certificates during this replacement of the CA: first complete it, beginning \
+             with -replace-ca={}",
+            self.next_step()
+        );
+        let signing = self.signing()?;
+        let other = match &self.replacement {
+            None => None,
+            Some(Replacement::Trusted { new }) => {
+                Some(Authority::load(&new.certificate, &new.key)?)
+            }
+            Some(Replacement::Signed { old_certificate, old_key }) => {
+                let key = old_key.as_ref().with_context(|| unfinished.clone())?;
+                Some(Authority::load(old_certificate, key)?)
+            }
+        };
+        if let Some(other) = &other {
+            // Agents would check the certificates of one CA against the list of the other, and reject them.
+            ensure!(other.validity()?.common_name != signing.validity()?.common_name, unfinished);
+        }
+
+        let now = today.midnight().assume_utc();
+        let mut lists = String::new();
+        for ca in [Some(signing), other].into_iter().flatten() {
+            if ca.validity()?.not_after > now {
+                lists += &ca.revocation_list(serials.iter().copied(), number, now)?;
+            }
+        }
+        Ok(lists)
     }
 
     pub(super) fn next_step(&self) -> ReplacementStep {
@@ -84,7 +130,10 @@ impl Authorities {
             (ReplacementStep::Trust, None) => Some(Replacement::Trusted { new: create_ca(today)? }),
             (ReplacementStep::Sign, Some(Replacement::Trusted { new })) => {
                 let old = mem::replace(&mut self.signing, new.clone());
-                Some(Replacement::Signed { old_certificate: old.certificate })
+                Some(Replacement::Signed {
+                    old_certificate: old.certificate,
+                    old_key: Some(old.key),
+                })
             }
             (ReplacementStep::Retire, Some(Replacement::Signed { .. })) => None,
             (ReplacementStep::Trust, Some(Replacement::Trusted { .. }))
@@ -115,7 +164,8 @@ impl FromStr for ReplacementStep {
 }
 
 fn create_ca(today: Date) -> anyhow::Result<CertifiedKey> {
-    let name = format!("Causeway Agent CA {today}");
+    // Agents find the revocation list of a CA by its name, so the name must be unique.
+    let name = format!("Causeway Agent CA {today} {:08x}", Uuid::new_v4().as_fields().0);
     let ca =
         Authority::create(&name, KeyAlgorithm::EcdsaP256, today.midnight().assume_utc(), CA_DAYS)?;
     Ok(CertifiedKey { certificate: ca.certificate_pem().to_owned(), key: ca.key_pem().to_owned() })

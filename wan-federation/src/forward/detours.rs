@@ -49,6 +49,14 @@ pub(super) enum DetourPacing {
 
 type RemoteEntry<'t> = (&'t Datacenter, &'t RemoteDatacenter);
 
+/// What a request needs from a detour.
+#[derive(Clone, Copy)]
+struct DetourTarget<'a> {
+    dc: &'a Datacenter,
+    requirement: ServerRequirement,
+    is_blocking: bool,
+}
+
 /// The detours of one request.
 pub(super) struct DetourAttempt<'a> {
     forwarder: &'a Forwarder,
@@ -121,13 +129,10 @@ impl<'a> DetourAttempt<'a> {
             return ControlFlow::Continue(());
         }
 
-        let wanted = &self.relay_attempt.envelope.dc;
-        let (others, ranked) = self.forwarder.rank_detours(
-            self.table,
-            wanted,
-            requirement,
-            self.relay_attempt.spread(),
-        );
+        let envelope = self.relay_attempt.envelope;
+        let target = DetourTarget { dc: &envelope.dc, requirement, is_blocking: envelope.blocking };
+        let (others, ranked) =
+            self.forwarder.rank_detours(self.table, target, self.relay_attempt.spread());
         if ranked.is_empty() {
             return ControlFlow::Continue(());
         }
@@ -213,8 +218,12 @@ impl Forwarder {
     /// Returns whether a server of another datacenter may be able to reach the local leader.
     pub(crate) fn can_detour_to_leader(&self) -> bool {
         let table = self.table.load();
-        self.detours == Detours::On
-            && !self.rank_detours(&table, &self.dc, ServerRequirement::Leader, 0).1.is_empty()
+        let target = DetourTarget {
+            dc: &self.dc,
+            requirement: ServerRequirement::Leader,
+            is_blocking: false,
+        };
+        self.detours == Detours::On && !self.rank_detours(&table, target, 0).1.is_empty()
     }
 
     /// Ranks the detours, best first. Returns the other datacenters, and indexes into them and into
@@ -222,20 +231,19 @@ impl Forwarder {
     fn rank_detours<'t>(
         &self,
         table: &'t RoutingTable,
-        wanted: &Datacenter,
-        requirement: ServerRequirement,
+        target: DetourTarget<'_>,
         spread: u64,
     ) -> (Vec<RemoteEntry<'t>>, Vec<(usize, usize)>) {
         let may_relay =
-            |(dc, remote): &RemoteEntry<'t>| *dc != wanted && !remote.limiters.direct.is_open();
+            |(dc, remote): &RemoteEntry<'t>| *dc != target.dc && !remote.limiters.direct.is_open();
         let others: Vec<RemoteEntry<'t>> = table.remotes.iter().filter(may_relay).collect();
         let relay = |(dc, remote): &(&Datacenter, &RemoteDatacenter)| {
-            self.relay_candidate(table, dc, remote, (wanted, requirement))
+            self.relay_candidate(table, dc, remote, target)
         };
         let relays: Vec<RelayCandidate> = others.iter().map(relay).collect();
         let ranked = detour::rank(&relays, spread);
         if ranked.is_empty() {
-            debug!(to = %wanted, ?relays, "no detour");
+            debug!(to = %target.dc, ?relays, "no detour");
         }
         (others, ranked)
     }
@@ -246,7 +254,7 @@ impl Forwarder {
         table: &RoutingTable,
         dc: &Datacenter,
         remote: &RemoteDatacenter,
-        (wanted, requirement): (&Datacenter, ServerRequirement),
+        DetourTarget { dc: wanted, requirement, is_blocking }: DetourTarget<'_>,
     ) -> RelayCandidate {
         let now = self.start.elapsed();
         let refusals = self.refusals.lock();
@@ -262,6 +270,7 @@ impl Forwarder {
                 .map(|(index, _)| index)
                 .collect(),
             servers: remote.servers.iter().map(RemoteServer::candidate).collect(),
+            is_blocking,
         }
     }
 }

@@ -5,7 +5,8 @@
 //! reported; those that report none are skipped, and so is every server that refused recently,
 //! because the reports may be older than the refusal. Among equals, the shortest route comes first.
 //! Only servers that respond right now, or can probably be connected to, are used: a detour has to
-//! be fast, because it is often the second attempt. One server of each datacenter is tried before
+//! be fast, because it is often the second attempt. A blocking query has time, so it also uses a server
+//! that has missed a heartbeat. One server of each datacenter is tried before
 //! any second one, because servers of the same datacenter mostly have the same paths.
 
 mod refusals;
@@ -80,6 +81,8 @@ pub struct RelayCandidate {
     pub servers: Vec<ServerCandidate>,
     /// Indexes of the servers that recently refused to relay such a request.
     pub refused: Vec<usize>,
+    /// Whether the request is a blocking query.
+    pub is_blocking: bool,
 }
 
 /// Ranks the servers that may relay a request, best first. Returns indexes into `candidates` and
@@ -112,9 +115,8 @@ impl RelayCandidate {
             ServerReachability::Dialing => {
                 ranking::none_unreachable(self.servers.iter().map(|server| server.reachability))
             }
-            ServerReachability::Delayed | ServerReachability::Silent | ServerReachability::Down => {
-                false
-            }
+            ServerReachability::Delayed => self.is_blocking,
+            ServerReachability::Silent | ServerReachability::Down => false,
         };
         usable && !self.refused.contains(&server)
     }
@@ -150,6 +152,7 @@ mod tests {
             onward,
             servers: reachabilities.iter().copied().map(server).collect(),
             refused: Vec::new(),
+            is_blocking: false,
         }
     }
 

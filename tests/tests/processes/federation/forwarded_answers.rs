@@ -122,9 +122,12 @@ async fn abandoned_queries_end_in_every_datacenter_on_the_path() {
             let client =
                 Client::new(cluster.agents[1].http_addr()).with_timeout(5 * timeouts::LONG);
             let path = format!("/v1/kv/waited?dc=dc2&index={index}&wait=10m&number={number}");
-            queries.spawn(async move { client.get(&path).await.map(|answer| answer.status) });
+            queries.spawn(async move { client.get(&path).await.map(|answer| answer.text()) });
         }
-        wait_for_stat(&server, "dc2_under_way", BLOCKED_QUERIES).await;
+        tokio::select! {
+            () = wait_for_stat(&server, "dc2_under_way", BLOCKED_QUERIES) => {}
+            ended = queries.join_next() => panic!("a query has ended ({round}): {ended:?}"),
+        }
         let relays = if round == "around" { BLOCKED_QUERIES } else { 0 };
         wait_for_stat(&third, "dc2_relays_under_way", relays).await;
         queries.shutdown().await;

@@ -75,6 +75,17 @@ async fn blocking_query_takes_detour_only_after_silence() {
     assert_eq!(answer, (Bytes::from_static(b"c1"), SILENT_AFTER));
 }
 
+#[tokio::test(start_paused = true)]
+async fn blocking_query_uses_a_relay_that_has_missed_a_heartbeat() {
+    let harness = ForwardHarness::with_dc3(DatacenterHealth::Lost, Detours::On);
+    harness.set_dc2_reachability(ServerReachability::Down);
+    for server in &harness.forwarder.table.load().remotes["dc3"].servers {
+        harness.set_reachability(server.name.as_str(), ServerReachability::Delayed);
+    }
+    let envelope = Envelope { blocking: true, ..envelope(EnvelopeConsistency::Any, 300) };
+    assert_eq!(harness.forward(envelope).await.unwrap(), "c1");
+}
+
 fn names(dcs: &[Datacenter]) -> Vec<&str> {
     dcs.iter().map(Datacenter::as_str).collect()
 }

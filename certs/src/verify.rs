@@ -199,7 +199,7 @@ pub enum CertificateRejection {
         "the certificate was issued by an unknown authority: configure the same ca_file or shared secret on both sides"
     )]
     UnknownAuthority,
-    #[error("the certificate was revoked: install a new one")]
+    #[error("the certificate was revoked")]
     Revoked,
     #[error("the certificate contains names that its authority is not permitted to certify")]
     NameNotPermitted,
@@ -248,6 +248,8 @@ impl CertificateRejection {
     pub(crate) fn into_error(self) -> Error {
         match self {
             CertificateRejection::Unusable(error) => error,
+            // This error has an alert of its own, by which the peer recognizes it.
+            CertificateRejection::Revoked => CertificateError::Revoked.into(),
             rejection => Error::Other(OtherError(Arc::new(rejection))),
         }
     }

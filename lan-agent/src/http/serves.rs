@@ -4,7 +4,7 @@
 //! 503. With `?threshold`, these instances must get at least this percentage of the lookups.
 //!
 //! A failure of Causeway alone must not take a working site off the internet. So the lookup accepts stale and cached data, as DNS
-//! does, and without any data, the instances of this agent count.
+//! does, and without any data, the instances of this agent count. But an evicted machine learns of no drain, so it serves nothing.
 
 use std::time::Duration;
 
@@ -71,6 +71,10 @@ async fn answer_with(cx: RequestContext, token: Option<Secret>) -> ApiResult {
         return Err(RequestError::bad_request(format!(
             "?dc is not possible: ask an agent of {dc}"
         )));
+    }
+    if cx.agent.rpc_client.is_revoked() {
+        let text = "this machine was evicted: its certificate is revoked\n".to_owned();
+        return Ok(ApiReply::text(PLAIN_TEXT, text).with_status(StatusCode::SERVICE_UNAVAILABLE));
     }
     let threshold = cx.query.get("threshold").map(parse_threshold).transpose()?;
     let subject = LookupSubject::Health { service: service.clone(), passing: true };

@@ -175,6 +175,10 @@ impl RpcClient for LinkRpcClient {
         self.0.endpoint.paths().iter().any(|path| path.is_rejected)
     }
 
+    fn is_revoked(&self) -> bool {
+        self.0.endpoint.is_revoked()
+    }
+
     fn is_drained(&self) -> bool {
         let is_up = |path: &PeerPath| matches!(path.state, PathState::Up { .. });
         self.0

@@ -37,6 +37,11 @@ pub trait RpcClient: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the servers reject the certificate of this agent as revoked.
+    fn is_revoked(&self) -> bool {
+        false
+    }
+
     /// Returns whether the last step of a drain of the local datacenter is taken. Sends no request.
     fn is_drained(&self) -> bool;
 

@@ -2,5 +2,6 @@
 
 mod enrolment;
 mod gossip_keys;
+mod revocation;
 mod shared_secret;
 mod untrusted_peers;

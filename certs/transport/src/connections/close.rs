@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use certs::metrics::RejectionReason;
+use certs::{metrics::RejectionReason, verify::CertificateRejection};
 use quinn::{ConnectionError, TransportErrorCode};
 
 /// A peer's reason for closing is cut to this many characters before it is stored and logged.
@@ -38,6 +38,7 @@ pub(crate) enum RejectedBy {
 /// Describes why a connection was closed.
 pub(crate) fn describe(error: &ConnectionError) -> String {
     match error {
+        _ if is_revocation(error) => CertificateRejection::Revoked.to_string(),
         ConnectionError::TransportError(error) if is_crypto(error.code.into()) => {
             strip_rustls_prefix(&error.reason).to_owned()
         }
@@ -87,6 +88,16 @@ pub(crate) fn is_refusal(error: &ConnectionError) -> bool {
 /// a LAN endpoint dials a WAN port, for example.
 pub(crate) fn is_other_protocol(error: &ConnectionError) -> bool {
     matches!(error, ConnectionError::ConnectionClosed(close) if close.error_code == TransportErrorCode::crypto(120))
+}
+
+/// Tells whether either side has sent the TLS alert `certificate_revoked`.
+pub(crate) fn is_revocation(error: &ConnectionError) -> bool {
+    let alert = TransportErrorCode::crypto(44);
+    match error {
+        ConnectionError::TransportError(error) => error.code == alert,
+        ConnectionError::ConnectionClosed(close) => close.error_code == alert,
+        _ => false,
+    }
 }
 
 /// Returns the reason under which the metrics count a rejected handshake; `None` if the error is no

@@ -321,6 +321,7 @@ impl EndpointState {
                     "a dialled peer rejected this node's certificate",
                     &reason,
                 );
+                self.table.lock().is_revoked |= close::is_revocation(error);
                 ConnectError::RejectedByPeer { addr, reason }
             }
             None if close::is_refusal(error)

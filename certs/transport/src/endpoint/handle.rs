@@ -268,6 +268,11 @@ impl LinkEndpoint {
         self.0.table.lock().paths()
     }
 
+    /// Tells whether a peer has rejected the certificate of this node as revoked, and none has connected since.
+    pub fn is_revoked(&self) -> bool {
+        self.0.table.lock().is_revoked
+    }
+
     /// Spreads the retries to failed peers over time, because thousands of agents would otherwise
     /// keep their servers busy with refusals. Zero turns this off.
     ///

@@ -69,6 +69,8 @@ pub(super) struct PeerTable {
     /// Time of the latest spread retry that was scheduled while no peer was connected. The next
     /// retry is scheduled after it, so that the peers are dialled one at a time.
     last_retry: Option<Instant>,
+    /// Whether a peer has rejected the certificate of this node as revoked, and none has connected since.
+    pub(super) is_revoked: bool,
     random: SmallRng,
 }
 
@@ -161,6 +163,7 @@ impl PeerTable {
             backoff,
             retry_spread: Duration::ZERO,
             last_retry: None,
+            is_revoked: false,
             random,
         }
     }
@@ -368,6 +371,7 @@ impl PeerTable {
         entry.not_before = None;
         entry.down = None;
         entry.is_rejected = false;
+        self.is_revoked = false;
         let is_first = self.live.is_empty();
         self.live.insert(connection.addr, Arc::clone(connection));
 

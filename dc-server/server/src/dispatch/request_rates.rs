@@ -240,6 +240,8 @@ pub struct LimitedRpcClient<C> {
     pub limiter: RequestLimiter,
 }
 
+// A method that is not forwarded would silently use the default of the trait.
+#[deny(clippy::missing_trait_methods)]
 impl<C: RpcClient> RpcClient for LimitedRpcClient<C> {
     fn call(&self, request: RpcRequest) -> SendFuture<Result<Answer, RpcError>> {
         match self.limiter.admit(&request, Instant::now()) {
@@ -250,6 +252,22 @@ impl<C: RpcClient> RpcClient for LimitedRpcClient<C> {
 
     fn server_status(&self) -> watch::Receiver<ServerStatus> {
         self.client.server_status()
+    }
+
+    fn current_status(&self) -> ServerStatus {
+        self.client.current_status()
+    }
+
+    fn silent_since(&self) -> Option<Instant> {
+        self.client.silent_since()
+    }
+
+    fn has_rejected_certificate(&self) -> bool {
+        self.client.has_rejected_certificate()
+    }
+
+    fn is_revoked(&self) -> bool {
+        self.client.is_revoked()
     }
 
     fn is_drained(&self) -> bool {

@@ -35,7 +35,8 @@ TIMEOUT_SECONDS = 180
 
 
 def attempt(command: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(["bash", "-c", SHELL + "source .functions\n" + command], capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+    script = f"{SHELL}source .functions\n{command}"
+    return subprocess.run(["bash", "-c", script], capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
 
 
 def run(command: str, expected: str = "") -> str:
@@ -159,6 +160,7 @@ class Operator:
         assert tokens and old_key not in run(keys)
         assert machine.name not in run(f"causeway catalog nodes -datacenter=dc{address[3]}")
         await_text(f"cat {machine.dir}/causeway.log", "the certificate was revoked")
+        refuse(f"ssh {address} curl -fsS 127.0.0.1:8500/v1/federation/serves/web", "503")
         for token in tokens:
             refuse(f"causeway acl token read -self -token={token}", "ACL not found")
         machine.switch_off()
@@ -223,7 +225,9 @@ def check_tokens(operator: Operator) -> None:
     operator.execute("causeway setup render -replace-token=Prometheus -replace-token=dc3-web1 federation.toml")
     refuse("causeway setup tokens -wait=10s federation.toml", "run ./install.sh dc3-web1")
     run(f"./install.sh dc3-web1 && {TOKENS}")
-    refuse("colleague/install.sh dc3-web1", "this machine has revision 2-")
+    refuse("colleague/install.sh dc1-web1", "the federation has revision 2-")
+    refuse("colleague/install.sh -force dc1-web1", "these tokens were deleted")
+    refuse("ssh 10.3.1.1 causeway setup install /etc/causeway.d <colleague/bundles/dc3-web1.tar", "has revision 2-")
     refuse("causeway setup tokens colleague/federation.toml", "the federation has revision 2-")
 
     run('causeway acl policy update -name=setup-discovery -rules=\'node_prefix "" { policy = "read" }\'')

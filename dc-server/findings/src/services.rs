@@ -142,7 +142,9 @@ impl<'a> Group<'a> {
             Cause::Unexplained => format!("The state of {services} in {dc} is unclear"),
             Cause::Restart => format!("Instances of {services} in {dc} may be restarting"),
             Cause::Deployment => {
-                format!("Lookups have moved while {dc} deploys or scales {services}")
+                format!(
+                    "Lookups of {services} have moved: instances in {dc} are starting, on standby or scaled in"
+                )
             }
             Cause::Confirmation => {
                 format!("Instances of {services} in {dc} await their confirmation")

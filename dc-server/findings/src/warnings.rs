@@ -93,7 +93,7 @@ fn explain(kind: Option<WarningKind>, names: &str) -> (String, &'static str, &'s
         Some(WarningKind::CertificateRejected) => (
             format!("Servers of {names} reject the certificate of a node"),
             "The node with that address, which cannot open connections to these servers.",
-            "Give that node a valid certificate of a trusted CA, or find out who it is.",
+            "If you have evicted that machine, switch it off. Otherwise give it a valid certificate of a trusted CA, or find out who it is.",
         ),
         Some(WarningKind::DiskLow) => (
             format!("Disks of servers in {names} are almost full"),

@@ -76,7 +76,7 @@ impl AclRecords {
             // The hash tells a change of the user's files from an operator's change of the policy.
             let hash = sha256_hex(rules.as_bytes());
             body["Description"] = json!(format!("{POLICY_MARK}: {holder}, rules {}", &hash[..16]));
-            if *purpose != TokenPurpose::Gateway {
+            if *purpose == TokenPurpose::Services {
                 body["Datacenters"] = json!([agent.dc]);
             }
             self.policies.push(body);

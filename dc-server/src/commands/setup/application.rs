@@ -6,7 +6,11 @@
 use std::{collections::BTreeMap, path::Path};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use api::{definition::Probe, intention::WILDCARD};
+use api::{
+    definition::Probe,
+    failover_policy::{DatacenterPreference, FailoverMode},
+    intention::WILDCARD,
+};
 use cli::{
     api_client,
     config_text::{self, SourceText},
@@ -146,6 +150,20 @@ fn build_config(
             || config.definitions.watches.iter().all(|watch| !watch.token.is_empty()),
         "a watch has no token, so it would see nothing: give it one from \"causeway acl token create\""
     );
+    if let Some(policy) = &config.failover {
+        let mut targets = Vec::new();
+        if let DatacenterPreference::These(ordered) = &policy.to {
+            targets.extend(ordered);
+        }
+        if let FailoverMode::Weights(weights) = &policy.mode {
+            targets.extend(weights.keys());
+        }
+        if let Some(dc) = targets.into_iter().find(|dc| !inventory.datacenters.contains(dc)) {
+            bail!(
+                "the failover block names {dc}, which is not a datacenter of the list: correct it"
+            );
+        }
+    }
     Ok(config)
 }
 

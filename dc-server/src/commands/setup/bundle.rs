@@ -18,7 +18,7 @@ use super::{
     directory::SetupDirectory,
     inventory::{Agent, HTTPS_PORT, Inventory, Placement},
     revision::{LockFile, RevisionHistory},
-    secrets::Secrets,
+    secrets::{IssuedSerial, Secrets},
 };
 
 /// The key in the metadata of a node whose value is the revision of the bundle that its agent has loaded.
@@ -48,6 +48,7 @@ pub(super) struct Bundle<'a> {
     pub application: Application,
     /// The texts by their paths in the archive. They lack the revision, which follows from them.
     files: BTreeMap<String, String>,
+    revoked: Vec<IssuedSerial>,
 }
 
 /// Describes a bundle to its machine, which keeps it until the next installation.
@@ -57,6 +58,8 @@ pub(super) struct Manifest {
     pub revisions: RevisionHistory,
     /// The SHA-256 hash of each other file, by its path in the archive.
     pub files: BTreeMap<String, String>,
+    /// The certificates in its revocation lists.
+    pub revoked: Vec<IssuedSerial>,
 }
 
 impl<'a> Bundle<'a> {
@@ -92,8 +95,10 @@ impl<'a> Bundle<'a> {
 
         let mut authorities = secrets.authorities.trusted();
         // Agents only connect to servers, so client agents need no lists.
+        let mut revoked = Vec::new();
         if agent.role == NodeRole::Server {
             authorities += &secrets.revocation_lists;
+            revoked.clone_from(&secrets.revoked);
         }
         let tls = secrets.agents[&agent.name].tls.clone();
         let generated = [authorities, tls.key, tls.certificate, base];
@@ -122,7 +127,7 @@ impl<'a> Bundle<'a> {
             let address = any_address(inventory);
             append(AGENT_FILE.to_owned(), format!("addresses {{ serves = \"{address}\" }}"));
         }
-        Self { agent, application, files }
+        Self { agent, application, files, revoked }
     }
 
     /// Returns a hash of the content of each bundle, by its name.
@@ -142,6 +147,7 @@ impl<'a> Bundle<'a> {
         let manifest = Manifest {
             agent: self.agent.clone(),
             revisions: lock.revisions.until(&stamp.revision),
+            revoked: self.revoked.clone(),
             files: files
                 .iter()
                 .map(|(path, text)| (path.clone(), sha256_hex(text.as_bytes())))

@@ -100,7 +100,8 @@ impl SetupDirectory {
             ensure!(
                 was_interrupted,
                 "secrets/ is newer than {LOCK_FILE}: run \"git pull\", or ask the colleague who has changed \
-                 secrets/ to commit {LOCK_FILE}. Only if that commit is lost, delete {LOCK_FILE}"
+                 secrets/ to commit it. If you have reverted {LOCK_FILE}, restore its latest version. Only if \
+                 that version is lost, delete the file"
             );
         }
         Ok(Some(StoredState { secrets, lock }))

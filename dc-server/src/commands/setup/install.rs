@@ -10,14 +10,16 @@ mod machine_files;
 
 use std::{
     collections::BTreeMap,
-    env,
+    env, fs,
     path::{Path, PathBuf},
+    process::Command,
     time::Duration,
 };
 
 use anyhow::{Context, anyhow, bail, ensure};
 use cli::{CliCommand, Invocation, flags::ArgumentCount};
 use host::programs;
+use time::OffsetDateTime;
 use tokio::{
     runtime,
     time::{sleep, timeout},
@@ -60,7 +62,7 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
     flags: cli::flags! {
         "force" =>
             "Also replace the bundle of another machine, a revision that this bundle lacks, and \
-             files that were added or edited on this machine.",
+             files that were added or edited on this machine. A copy of each such file stays.",
         "restart" => "Restart a running agent. A server then waits for its leader.",
     },
     ..CliCommand::local(run)
@@ -72,10 +74,18 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let agent = &bundle.manifest.agent;
     let machine = MachineFiles::open(&directory)?;
     let installed = load(&directory).ok();
+    let edited = machine.find_edited(&bundle)?;
     if !call.args.is_set("force") {
         check_agent(installed.as_ref(), agent)?;
-        machine.check(&bundle)?;
+        machine.check_revision(&bundle)?;
+        ensure!(
+            edited.is_empty(),
+            "nothing was changed, because these files were added or edited on this machine: {}. Copy what \
+             you need into your own files, and add -force",
+            Vec::from_iter(edited.iter().map(|path| path.to_string_lossy())).join(", ")
+        );
     }
+    machine.check_revocations(&bundle, OffsetDateTime::now_utc().date())?;
 
     let staged = machine.stage(&bundle)?;
     let new = validate(staged.path(), &directory).with_context(|| {
@@ -104,6 +114,11 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     drop(staged);
 
+    for path in edited {
+        let copy = path.with_added_extension("edited");
+        fs::copy(&path, &copy).with_context(|| format!("cannot copy {}", path.display()))?;
+        call.print(format!("kept the edited file as {}", copy.display()))?;
+    }
     machine.replace(&bundle)?;
     update_units(&machine, &bundle)?;
     machine.save_manifest(&bundle)?;
@@ -115,11 +130,10 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
             agent,
         )?;
     }
-    call.print(format!(
-        "Installed revision {} of {}",
-        bundle.manifest.revisions.latest(),
-        agent.name
-    ))
+
+    let revision = bundle.manifest.revisions.latest();
+    let is_new = machine.manifest.is_none_or(|old| old.revisions.latest() != revision);
+    call.print(format!("{} revision {revision}", if is_new { "installed" } else { "already had" }))
 }
 
 fn load(directory: &Path) -> anyhow::Result<LoadedConfig> {
@@ -200,7 +214,7 @@ fn wait_for_leader(connector: &MachineConnector<'_>, server: &Agent) -> anyhow::
 }
 
 fn execute(program: &str, args: &[&str]) -> anyhow::Result<()> {
-    let output = programs::command(program)
+    let output = programs::command::<Command>(program)
         .args(args)
         .output()
         .with_context(|| format!("cannot run {program}"))?;

@@ -27,7 +27,11 @@ pub(super) fn scripts() -> Vec<RenderedFile> {
 }
 
 /// Returns the files that the scripts and Prometheus read.
-pub(super) fn settings(inventory: &Inventory, secrets: &Secrets) -> Vec<RenderedFile> {
+pub(super) fn settings(
+    inventory: &Inventory,
+    secrets: &Secrets,
+    inventory_path: &str,
+) -> Vec<RenderedFile> {
     let machines = inventory.machines().map(|(agent, address)| {
         format!("{} {} {} {} {address}\n", agent.dc, agent.name, agent.role, address.ip())
     });
@@ -37,7 +41,9 @@ pub(super) fn settings(inventory: &Inventory, secrets: &Secrets) -> Vec<Rendered
         format!("- {}\n", json!({ "targets": [address], "labels": labels }))
     });
 
+    let inventory_name = inventory_path.rsplit('/').next().unwrap_or(inventory_path);
     let files = [
+        ("bundles/.inventory", format!("{inventory_name}\n"), FileKind::Data),
         ("bundles/.machines", machines.collect(), FileKind::Data),
         // With one file for all datacenters, a new copy also removes the targets of a removed datacenter.
         ("prometheus/datacenters/all.yml", targets.collect(), FileKind::Data),

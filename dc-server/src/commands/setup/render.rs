@@ -92,7 +92,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let time = now.unix_timestamp().try_into()?;
     let lock = LockFile::updated(previous.lock.clone(), secrets.revision, digests, time);
 
-    let mut files = operator_files::settings(&inventory, &secrets);
+    let mut files = operator_files::settings(&inventory, &secrets, call.required_argument("FILE")?);
     for bundle in &bundles {
         let path = bundle_path(&bundle.agent.name);
         files.push(RenderedFile::private(path, bundle.archive(&lock)?, FileKind::Data));
@@ -226,7 +226,7 @@ fn describe_bundles(changed: &[&Agent], inventory: &Inventory) -> String {
         text += &format!(" To install: ./install.sh {}", targets.join(" "));
     }
     for pool in pools {
-        text += &format!("\nInstall bundles/{}.tar on all machines of that pool first.", pool.name);
+        text += &format!("\nInstall bundles/{}.tar on all machines of that pool.", pool.name);
     }
     text
 }

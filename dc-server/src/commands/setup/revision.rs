@@ -56,8 +56,9 @@ impl RevisionHistory {
         ensure!(
             self.0.iter().any(|own| own == revision),
             "{holder} has revision {revision}, but revision {} of your directory is older or has diverged. \
-             Run \"git pull\", fetch the latest secrets/, and render again. Only if that revision is lost or \
-             was discarded, add -force, which undoes its changes",
+             Run \"git pull\", fetch the latest secrets/, and render again. If you have reverted {LOCK_FILE}, \
+             restore its latest version. Only if that revision is lost or was discarded, add -force, which \
+             undoes its changes",
             self.latest()
         );
         Ok(())

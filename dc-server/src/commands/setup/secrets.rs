@@ -46,7 +46,7 @@ pub(super) struct Secrets {
     #[serde(default)]
     token_seed: Uuid,
     #[serde(default)]
-    revoked: Vec<IssuedSerial>,
+    pub revoked: Vec<IssuedSerial>,
     /// The signed lists of the revoked certificates, as PEM.
     #[serde(default)]
     pub revocation_lists: String,
@@ -92,10 +92,12 @@ pub(super) struct AgentSecrets {
 
 /// Identifies a certificate for as long as it may have to be revoked.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-struct IssuedSerial {
+pub(super) struct IssuedSerial {
+    /// The name of the bundle.
+    pub holder: String,
     serial: String,
     #[serde(with = "iso_date")]
-    expires: Date,
+    pub expires: Date,
 }
 
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -322,7 +324,9 @@ impl AgentSecrets {
     fn serials(&self) -> anyhow::Result<Vec<IssuedSerial>> {
         let CertificateValidity { serial, not_after, .. } =
             CertificateValidity::from_pem(&self.tls.certificate)?;
-        Ok([&self.earlier[..], &[IssuedSerial { serial, expires: not_after.date() }]].concat())
+        let holder = self.issued_for.name.clone();
+        Ok([&self.earlier[..], &[IssuedSerial { holder, serial, expires: not_after.date() }]]
+            .concat())
     }
 }
 

@@ -265,7 +265,8 @@ fn the_files_of_an_application_get_the_smallest_rules() {
         key "lock" { policy = "write" }
         session_prefix "" { policy = "write" }
         service "consul-snapshot" { policy = "write" }
-    "#]].assert_eq(&workstation.rules("s2"));
+    "#]]
+    .assert_eq(&workstation.rules("s2"));
     assert!(
         workstation
             .rules("dc1-pool-batch")
@@ -284,6 +285,7 @@ fn mistakes_in_the_files_of_an_application_are_rejected() {
         ("web.hcl", "servise {}", "'web.hcl' = ['s1']"),
         ("web.hcl", "node_name = \"other\"", "'web.hcl' = ['s1']"),
         ("web.hcl", "addresses { http = \"0.0.0.0\" }", "'web.hcl' = ['s1']"),
+        ("web.hcl", "failover { datacenters = [\"dc9\"] }", "'web.hcl' = ['s1']"),
         ("local-gateway.env", "OPTIONS=-tcp=a:1 -tcp=b:2", "'local-gateway.env' = ['s1']"),
         ("snapshot-agent.hcl", "snapshot_agent {}", "'snapshot-agent.hcl' = ['clients']"),
     ];
@@ -301,6 +303,7 @@ fn mistakes_in_the_files_of_an_application_are_rejected() {
         cannot render the bundle of s1: a file sets node_name, datacenter or server: remove that key, because the list of machines decides it
         cannot render the bundle of s1: insecure settings:
         the HTTP API on 0.0.0.0:8500 is not encrypted: others can read tokens and data. Set ports.https, and addresses.http to a loopback address or a Unix socket
+        cannot render the bundle of s1: the failover block names dc9, which is not a datacenter of the list: correct it
         cannot render the bundle of s1: local-gateway.env: "-tcp=b:2" is no variable: write OPTIONS="-tcp=web:8080 -tcp=db:15432", with the quotes
         cannot render the bundle of dc1-pool-batch: snapshot-agent.hcl: a snapshot contains all tokens, so give this file only to servers, which have them anyway
     "#]].assert_eq(&errors.concat());

@@ -30,7 +30,6 @@ use super::{
     directory::{CA_FILE, MANAGEMENT_TOKEN_FILE, SetupDirectory, StoredState},
     eviction,
     inventory::Inventory,
-    revision::LockFile,
     servers::FederationView,
     verification::{self, MachineChecks},
 };
@@ -56,6 +55,9 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
            interrupt and repeat the command.\n\n    \
            $ % setup tokens federation.toml",
     flags: cli::flags! {
+        "dry-run" =>
+            "Only check that the files are rendered, and that the federation has no revision that this \
+             directory lacks. install.sh begins with this check.",
         "force" => "Go ahead although the federation has a revision that this directory lacks.",
         "recreate" =>
             "Also create the tokens that were deleted, with their old secrets, and restore the rules \
@@ -70,7 +72,7 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
 enum PermanentError {
     #[error(
         "these tokens were deleted or have lost a policy: {}. If they were revoked on purpose, remove \
-         their machines from the file, or render with -replace-token=NAME. Otherwise, add -recreate to \
+         their machines from the file, or render with -evict=NAME or -replace-token=NAME. Otherwise, add -recreate to \
          make the same secrets valid again",
         .0.join(", ")
     )]
@@ -105,6 +107,7 @@ struct TokenSetup<'a> {
     directory: &'a SetupDirectory,
     inventory: &'a Inventory,
     bundles: &'a [Bundle<'a>],
+    wanted: AclRecords,
     checks: MachineChecks<'a>,
     management_token: &'a str,
     on_revoked: OnRevoked,
@@ -131,6 +134,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         directory: &directory,
         inventory: &inventory,
         bundles: &bundles,
+        wanted: AclRecords::new(&bundles, &secrets),
         checks: MachineChecks { connector: &connector, secrets: &secrets, lock: &lock },
         management_token: &management_token,
         on_revoked: if call.args.is_set("recreate") {
@@ -144,6 +148,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         evicted_in: Vec::new(),
     };
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
+    if call.args.is_set("dry-run") {
+        return runtime.block_on(setup.check_directory());
+    }
     let result = runtime.block_on(setup.retry(wait, &mut call.io.err));
     setup.print_changes(call)?;
     print_result(call, &inventory, &result?)
@@ -242,6 +249,19 @@ impl<'a> TokenSetup<'a> {
         Ok(view)
     }
 
+    /// Passes if the federation does not answer, because it may not exist yet.
+    async fn check_directory(&self) -> anyhow::Result<()> {
+        let plan = async {
+            let connector = self.checks.connector;
+            let view =
+                FederationView::find(connector, self.inventory, self.management_token).await?;
+            let mut server = connector.open(view.address, self.management_token)?;
+            let policies = StoredPolicies::read(&mut server).await?;
+            self.plan_acls(&mut server, &policies).await
+        };
+        plan.await.err().filter(anyhow::Error::is::<PermanentError>).map_or(Ok(()), Err)
+    }
+
     /// In a new federation, creates the management token first.
     async fn find_federation(&mut self) -> anyhow::Result<FederationView<'a>> {
         let Self { inventory, management_token, checks, .. } = self;
@@ -269,23 +289,38 @@ impl<'a> TokenSetup<'a> {
         Ok(view)
     }
 
+    async fn plan_acls(
+        &self,
+        server: &mut MachineConnection,
+        policies: &StoredPolicies,
+    ) -> anyhow::Result<AclPlan> {
+        let MachineChecks { secrets, lock, .. } = self.checks;
+        let check = |revision| lock.revisions.ensure_builds_on(revision, "the federation");
+        let divergence = match policies.revision().map_or(Ok(()), check) {
+            Err(error) if !self.is_forced => bail!(PermanentError::OtherRevision(error)),
+            checked => checked.err(),
+        };
+
+        let wanted = &self.wanted;
+        let created = &self.progress.accessors;
+        let planner = AclPlanner { wanted, secrets, created, on_revoked: self.on_revoked };
+        let plan = planner.plan(server, policies).await?;
+        // The discarded revision may have replaced these tokens. Their successors must stay until that is repeated.
+        ensure!(
+            divergence.is_none() || plan.revoked.is_empty(),
+            PermanentError::Revoked(plan.revoked)
+        );
+        Ok(plan)
+    }
+
     /// Returns what is left to do. That only includes writes if the primary datacenter is lost.
     async fn sync_acls(
         &mut self,
         server: &mut MachineConnection,
         view: &FederationView<'_>,
     ) -> anyhow::Result<AclPlan> {
-        let MachineChecks { secrets, lock: LockFile { revisions, .. }, .. } = self.checks;
         let policies = StoredPolicies::read(server).await?;
-        if let Some(revision) = policies.revision().filter(|_| !self.is_forced) {
-            let checked = revisions.ensure_builds_on(revision, "the federation");
-            checked.map_err(PermanentError::OtherRevision)?;
-        }
-
-        let wanted = AclRecords::new(self.bundles, secrets);
-        let created = &self.progress.accessors;
-        let planner = AclPlanner { wanted: &wanted, secrets, created, on_revoked: self.on_revoked };
-        let mut plan = planner.plan(server, &policies).await?;
+        let mut plan = self.plan_acls(server, &policies).await?;
         if view.is_primary_lost() {
             return Ok(plan);
         }
@@ -297,15 +332,16 @@ impl<'a> TokenSetup<'a> {
         );
 
         // From here on, older copies of the directory are refused.
-        if policies.revision() != Some(revisions.latest()) {
-            policies.write_revision(revisions.latest()).send(server).await?;
+        let revision = self.checks.lock.revisions.latest();
+        if policies.revision() != Some(revision) {
+            policies.write_revision(revision).send(server).await?;
         }
         for write in plan.writes.drain(..) {
             write.send(server).await?;
             self.changes.push(write.change);
         }
         self.progress.accessors =
-            wanted.tokens.iter().map(|token| text(token, "AccessorID").to_owned()).collect();
+            self.wanted.tokens.iter().map(|token| text(token, "AccessorID").to_owned()).collect();
         self.directory.write_json(PROGRESS_FILE, &self.progress)?;
         Ok(plan)
     }

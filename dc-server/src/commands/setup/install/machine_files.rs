@@ -4,7 +4,7 @@
 //! and are never changed. Each file is replaced atomically, with its owner and mode already set.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File, Permissions},
     io::{self, ErrorKind, Read},
     os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink},
@@ -14,6 +14,8 @@ use std::{
 use anyhow::{Context, ensure};
 use api::acl_record::sha256_hex;
 use host::files::{self, PRIVATE_FILE_MODE, new_file};
+use time::Date;
+use topology::NodeRole;
 
 use crate::commands::setup::bundle::{
     GENERATED_FILES, MANIFEST_FILE, Manifest, UNITS_DIR, file_mode,
@@ -91,16 +93,36 @@ impl MachineFiles {
         })
     }
 
-    /// Fails if the bundle would undo a revision, or replace or delete what a user has written here.
-    pub(super) fn check(&self, bundle: &ReceivedBundle) -> anyhow::Result<()> {
-        if let Some(installed) = &self.manifest {
-            bundle
-                .manifest
-                .revisions
-                .ensure_builds_on(installed.revisions.latest(), "this machine")?;
-        }
+    pub(super) fn check_revision(&self, bundle: &ReceivedBundle) -> anyhow::Result<()> {
+        let Some(installed) = &self.manifest else { return Ok(()) };
+        bundle.manifest.revisions.ensure_builds_on(installed.revisions.latest(), "this machine")
+    }
 
-        for name in bundle.files.keys().chain(self.installed_files()) {
+    /// Fails if a server would accept a revoked certificate again. No option overrides this.
+    pub(super) fn check_revocations(
+        &self,
+        bundle: &ReceivedBundle,
+        today: Date,
+    ) -> anyhow::Result<()> {
+        let revoked = self.manifest.iter().flat_map(|installed| &installed.revoked);
+        let dropped = revoked
+            .filter(|issued| issued.expires > today && !bundle.manifest.revoked.contains(issued));
+        let holders = BTreeSet::from_iter(dropped.map(|issued| issued.holder.as_str()));
+        ensure!(
+            holders.is_empty() || bundle.manifest.agent.role != NodeRole::Server,
+            "nothing was changed, because the revoked certificate of {} would be valid again: render with \
+             -evict=NAME, or remove the machine from the file. If your secrets have never had that certificate, \
+             delete {} here, and replace the CA",
+            Vec::from_iter(holders).join(", "),
+            self.path(MANIFEST_FILE).display()
+        );
+        Ok(())
+    }
+
+    /// Returns the files that the bundle would replace or delete, although a user has written them here.
+    pub(super) fn find_edited(&self, bundle: &ReceivedBundle) -> anyhow::Result<Vec<PathBuf>> {
+        let mut edited = Vec::new();
+        for name in BTreeSet::from_iter(bundle.files.keys().chain(self.installed_files())) {
             // The package has an agent.hcl, and the bundles of version 0.6.0 have no manifest.
             if self.manifest.is_none() && GENERATED_FILES.contains(&name.as_str()) {
                 continue;
@@ -110,14 +132,11 @@ impl MachineFiles {
                 continue;
             };
             let mut manifests = self.manifest.iter().chain([&bundle.manifest]);
-            ensure!(
-                manifests.any(|manifest| manifest.files.get(name) == Some(&hash)),
-                "nothing was changed, because {} was added or edited on this machine: copy what you \
-                 need into your own files, and add -force to replace it",
-                path.display()
-            );
+            if !manifests.any(|manifest| manifest.files.get(name) == Some(&hash)) {
+                edited.push(path);
+            }
         }
-        Ok(())
+        Ok(edited)
     }
 
     /// Combines the agent's files in the bundle with links to the user's files.

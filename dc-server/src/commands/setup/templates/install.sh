@@ -14,11 +14,11 @@ if ! cmp -s federation.lock bundles/.lock; then
   exit 1
 fi
 
-options='' names='' at_once=32
+options='' force='' names='' at_once=32
 for word; do
   case $word in
     -restart) options="$options $word" at_once=1 ;;
-    -force) options="$options $word" ;;
+    -force) options="$options $word" force=$word ;;
     *)
       if ! cut -d ' ' -f 1,2 bundles/.machines | tr ' ' '\n' | grep -qixF -- "$word"; then
         printf '%s is not a datacenter, a machine, -restart or -force: check it, or run causeway setup render first\n' "$word" >&2
@@ -29,6 +29,9 @@ for word; do
   esac
 done
 
+# An outdated copy of this directory must not change any machine, not even one that would accept its bundle.
+causeway setup tokens -dry-run ${force:+"$force"} -- "$(cat bundles/.inventory)" || exit
+
 failed=$(mktemp) || exit
 trap 'rm -f "$failed"' EXIT
 
@@ -36,7 +39,7 @@ install_on() { # MACHINE ADDRESS
   # shellcheck disable=SC2029 # The options are for the remote command.
   if said=$(ssh -o ConnectTimeout=10 -o ServerAliveInterval=5 "root@$2" \
     "timeout --verbose 120 causeway setup install$options /etc/causeway.d" <"bundles/$1.tar" 2>&1); then
-    echo "$1: installed"
+    printf '%s: %s\n' "$1" "$said"
   else
     printf '%s: FAILED: %s\n' "$1" "$said"
     printf ' %s' "$1" >>"$failed"
@@ -57,6 +60,6 @@ done <bundles/.machines
 wait
 
 if [ -s "$failed" ]; then
-  echo "Some bundles were not installed. When the errors above are fixed, run: ./install.sh$options$(cat "$failed")" >&2
+  echo "Some bundles were not installed. Fix the errors above, or add the option that they name, and run: ./install.sh$options$(cat "$failed")" >&2
   exit 1
 fi

@@ -24,7 +24,11 @@ impl Machine {
     fn install(&self, workstation: &Workstation) -> Result<(), String> {
         let bundle = ReceivedBundle::read(workstation.bundle("s1").as_slice()).unwrap();
         let files = MachineFiles::open(&self.path("causeway.d")).unwrap();
-        files.check(&bundle).map_err(|error| error.to_string())?;
+        files.check_revision(&bundle).map_err(|error| error.to_string())?;
+        let edited = files.find_edited(&bundle).unwrap();
+        if !edited.is_empty() {
+            return Err(format!("{edited:?}"));
+        }
         files.replace(&bundle).unwrap();
         files.save_manifest(&bundle).unwrap();
         Ok(())
@@ -88,6 +92,28 @@ fn a_file_that_a_user_has_added_or_edited_is_not_replaced() {
         fs::remove_file(machine.path(name)).unwrap();
         machine.install(&workstation).unwrap();
     }
+}
+
+#[test]
+fn a_server_keeps_a_revocation_that_another_copy_lacks() {
+    let machine = Machine::new();
+    let workstation = Workstation::rendered();
+    let diverged = workstation.copy();
+    workstation.render(FILE, &["-evict=dc1-pool-batch"]).unwrap();
+    machine.install(&workstation).unwrap();
+
+    let files = MachineFiles::open(&machine.path("causeway.d")).unwrap();
+    let check = |flag| {
+        diverged.render(FILE, &[flag]).unwrap();
+        let bundle = ReceivedBundle::read(diverged.bundle("s1").as_slice()).unwrap();
+        files.check_revocations(&bundle, Date::MIN).map_err(|error| error.to_string())
+    };
+    assert!(
+        check("-replace-token=dc1-pool-batch")
+            .unwrap_err()
+            .contains("of dc1-pool-batch would be valid")
+    );
+    assert_eq!(check("-evict=dc1-pool-batch"), Ok(()));
 }
 
 #[test]

@@ -115,7 +115,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     pending.add(scripts)?;
     for path in &pending.outdated {
         call.print(format!(
-            "Kept your edited {path}. To get the newer version, delete it and render again."
+            "Kept {path}, which was edited or is outdated. For a new one, delete it and render again."
         ))?;
     }
     let changed = pending.write()?;

@@ -39,7 +39,7 @@ pub(super) struct PendingFiles<'a> {
     directory: &'a SetupDirectory,
     files: Vec<RenderedFile>,
     record: FileHashes,
-    /// Edited templates of which this program has a newer version than the last run had.
+    /// The edited templates whose present version this copy of the directory has not seen yet.
     pub outdated: Vec<String>,
 }
 
@@ -71,7 +71,7 @@ impl<'a> PendingFiles<'a> {
 
             match file.kind {
                 FileKind::Template if is_edited => {
-                    if !written.is_empty() && !written.contains(&new) {
+                    if !written.contains(&new) {
                         self.outdated.push(file.path);
                     }
                     *written = BTreeSet::from([new]);

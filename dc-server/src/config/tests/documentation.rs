@@ -19,10 +19,19 @@ fn example(path: &str, beginning: &str) -> String {
 #[test]
 fn configurations_in_the_documentation_are_valid_and_secure() {
     let dir = tempfile::tempdir().unwrap();
-    let inventory = example(SETUP, "# federation.toml") + "pools = ['batch-']";
+    let inventory =
+        example(SETUP, "# federation.toml").replace("[files]", "pools = ['batch-']\n[files]");
+    for name in ["web.hcl", "app.hcl", "local-gateway.env", "failover.hcl", "snapshot-agent.hcl"] {
+        fs::write(dir.path().join(name), example(SETUP, &format!("# {name}"))).unwrap();
+    }
     fs::write(dir.path().join("federation.toml"), inventory).unwrap();
     let args = ["setup", "render", "federation.toml"].map(Into::into).into();
-    let start = cli::StartContext { args, working_dir: dir.path().into(), ..Default::default() };
+    let start = cli::StartContext {
+        args,
+        working_dir: dir.path().into(),
+        commands: crate::commands::COMMANDS,
+        ..Default::default()
+    };
     cli::execute(&start, cli::Io::new(&mut io::empty(), &mut io::sink(), &mut io::stderr()));
 
     let service = example(SETUP, "# web.hcl");

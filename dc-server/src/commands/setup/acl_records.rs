@@ -3,7 +3,8 @@
 //! All tokens are global, so a rebuilt datacenter copies them back from the others. The anonymous token
 //! gets no permission, because every machine of the network can reach the HTTPS port.
 //!
-//! The descriptions mark the records that `setup` owns, so it finds those of other copies, too.
+//! The descriptions mark the records that `setup` owns. So it also finds the records that were created
+//! from another copy of the directory.
 
 use api::acl_record::sha256_hex;
 use serde_json::{Value, json};

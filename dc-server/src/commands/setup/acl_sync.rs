@@ -1,4 +1,4 @@
-//! Compares the ACL records of the federation with those of the inventory, and makes them match.
+//! Creates, updates and deletes ACL records until the federation has the records that the inventory needs.
 //!
 //! The IDs of all tokens are known before the first request, so any step can be repeated. Planning only
 //! reads, and works at any datacenter. If a token that has existed is missing, an operator may have

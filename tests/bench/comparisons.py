@@ -346,8 +346,8 @@ COMPARISONS = (
         minutes=2,
         programs=["consul", "dnsperf", "wrk"],
         steps=[
-            scenarios("kv.py", "consul candidate", "idle kv_put kv_get cross_dc many_names", OVERVIEW_LOADS),
-            scenarios("kv.py", "candidate", "leader_kill"),
+            scenarios("services.py", "consul candidate", "idle kv_put kv_get cross_dc many_names", OVERVIEW_LOADS),
+            scenarios("services.py", "candidate", "leader_kill"),
         ],
         tables=[OVERVIEW],
     ),
@@ -356,7 +356,7 @@ COMPARISONS = (
         description="key/value requests, startup, idle agents, watches and leader loss",
         minutes=5,
         programs=["consul", "wrk"],
-        steps=[scenarios("kv.py", "consul candidate", "idle kv_put kv_get cross_dc watch leader_kill")],
+        steps=[scenarios("services.py", "consul candidate", "idle kv_put kv_get cross_dc watch leader_kill")],
         tables=[KV_LOADS, STARTUP],
     ),
     Comparison(

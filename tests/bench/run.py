@@ -5,7 +5,7 @@
     tests/bench/run.py --only kv,services -- --seconds 10
     tests/bench/run.py --only published --runs 3
 
-Options after `--` go to the scripts that use the harness (tests/bench/kv.py --help). The raw results are saved in
+Options after `--` go to the scripts that use the harness (tests/bench/services.py --help). The raw results are saved in
 target/bench. The page only changes after three or more runs of the shipped build with the standard settings.
 """
 

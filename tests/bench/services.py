@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Scenarios for services, in addition to those of the harness: blocking queries, and agents without reachable servers.
+"""Runs the scenarios of the harness, and two more for services: blocking queries, and agents without reachable servers.
 
     tests/bench/services.py --system consul --system candidate --only service_watch --only cut_off
 
-Takes the options of the harness.
+`--help` lists the options and the scenarios.
 """
 
 import json

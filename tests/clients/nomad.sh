@@ -6,7 +6,7 @@
 #
 #   tests/clients/nomad.sh [BINARY]       default: target/debug/causeway
 #
-# ENVOY is the path of Envoy. Default: where tests/tools/get_envoy.sh puts it. CNI_PATH has the plugins. Default: that of Debian.
+# ENVOY is the path of Envoy. Default: where tests/tools/install.sh envoy puts it. CNI_PATH has the plugins. Default: that of Debian.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 

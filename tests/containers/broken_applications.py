@@ -4,7 +4,7 @@
     tests/containers/broken_applications.py BINARY [APPLICATION]...
 
 Needs Docker with Compose, and the BusyBox of `tests/tools/install.sh containers`. BINARY must be static. The twins
-differ in one environment variable, which the scripts in applications/ explain. Every drill targets dc2.
+differ in one environment variable, which application.sh explains. Every drill targets dc2.
 """
 
 import sys

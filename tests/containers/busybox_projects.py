@@ -1,7 +1,8 @@
-"""Small Compose projects that run the scripts in applications/ with BusyBox, and drills on these projects."""
+"""Small Compose projects that run the programs of application.sh with BusyBox, and drills on these projects."""
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -180,8 +181,9 @@ def imported_image(root: Path) -> Iterator[None]:
     shutil.copy(BUSYBOX, root / "bin")
     for program in set(run(BUSYBOX, "--list").split()) - {"busybox"}:
         (root / "bin" / program).symlink_to("busybox")
-    for script in (HERE / "applications").glob("*.sh"):
-        shutil.copy(script, root / "www/cgi-bin" / script.stem)
+    script = HERE / "application.sh"
+    for name in re.findall(r"(?m)^run_(\w+)\(\)", script.read_text()):
+        shutil.copy(script, root / "www/cgi-bin" / name)
     (root / "www/index.html").write_text("ok\n")
     run("docker", "import", shutil.make_archive(str(root), "tar", root), IMAGE)
     try:

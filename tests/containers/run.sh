@@ -3,7 +3,7 @@
 # one datacenter and starts it again. Then kills a site of the plan `global`, calls services of the plan `mesh` through
 # the built-in proxies and through Envoy, runs drills in containers and keeps their reports. Ends with gateway_example.py,
 # application_drills.py, project_drills.py, broken_applications.py and shop.py.
-# Needs `tests/tools/install.sh containers images` and tests/tools/get_envoy.sh, removes everything except the reports and the
+# Needs `tests/tools/install.sh containers images envoy`, removes everything except the reports and the
 # base image of the shop, and takes about half an hour.
 #
 #   tests/containers/run.sh BINARY REPORTS       BINARY must be static, REPORTS is a directory

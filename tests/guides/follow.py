@@ -7,7 +7,7 @@ spacing, numbers and IDs; a last line `...` stands for any rest. Commands are re
 a moment to spread. In all other blocks of all guides, the subcommands and options of `causeway` must exist.
 A page in SCRIPTS needs faults or load between its commands, so a script of its own runs them.
 
-Needs curl, dig, jq, ip, Envoy (tests/tools/get_envoy.sh), and permission to create namespaces. Two of the SCRIPTS
+Needs curl, dig, jq, ip, Envoy (tests/tools/install.sh envoy), and permission to create namespaces. Two of the SCRIPTS
 also need root, iptables, OpenVPN and Prometheus.
 """
 

@@ -16,9 +16,8 @@ if [ "$(id -u)" != 0 ]; then
   echo "$0: run this as root: the checks install packages, and create network namespaces" >&2
   exit 1
 fi
-tests/tools/install.sh nextest python clients compare migration alerts tunnel containers images compose kubernetes moto dist
+tests/tools/install.sh nextest python clients compare migration alerts tunnel containers images compose kubernetes moto dist envoy
 [ -n "${CONSUL:-}" ] || tests/bench/get_peers.sh consul
-tests/tools/get_envoy.sh
 
 dir=target/release-check/$profile
 mkdir -p "$dir"
@@ -73,8 +72,8 @@ run() { # CHECK...: writes the seconds of each one to a file that is named after
 }
 
 run "${first[@]}"
-# The builds of earlier releases would disturb the other groups. upgrade-test reports their errors.
-for release in tests/data/*/; do tests/tools/release_binary.sh "$(basename "$release")" >/dev/null 2>&1 || true; done
+# The build of the previous release would disturb the other groups. upgrade-test reports its errors.
+tests/tools/release_binary.sh "$(basename tests/interface/*/)" >/dev/null 2>&1 || true
 # Unlike `&`, xargs lets the checks receive SIGINT.
 export -f run
 export dir profile binary

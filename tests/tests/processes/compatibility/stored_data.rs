@@ -5,7 +5,8 @@
 //! entries after it. `tests/tools/add_release.sh` records them.
 //!
 //! The repository contains no keys, so these directories have no mesh CA. `tests/upgrade/run.sh` covers it:
-//! with `RELEASE_BINARY` set, the test records new data with that binary, and opens it.
+//! with `RELEASE_BINARY` set, the test records new data with that binary, and opens it. All releases store the CA
+//! in the same form, so the previous release is enough.
 
 use std::{
     env,

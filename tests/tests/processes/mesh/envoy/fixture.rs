@@ -22,7 +22,7 @@ use tokio::task::JoinSet;
 
 use crate::mesh::proxies::fixture::{ProxyProcess, at, put, register, serve};
 
-/// A version of Envoy that `tests/tools/get_envoy.sh` has fetched.
+/// A version of Envoy that `tests/tools/install.sh envoy` has fetched.
 pub(crate) struct Envoy(pub(crate) PathBuf);
 
 pub(crate) struct EnvoyProcess {
@@ -37,7 +37,7 @@ impl Envoy {
         if path.exists() {
             return Some(Self(path));
         }
-        tests::harness::skip("Envoy is missing: run tests/tools/get_envoy.sh");
+        tests::harness::skip("Envoy is missing: run tests/tools/install.sh envoy");
         None
     }
 

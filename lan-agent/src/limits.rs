@@ -1,7 +1,7 @@
 //! Limits for resources that clients can use up: connections, pending requests, memory.
 //!
-//! Each limit is a constant next to the code that it protects. docs/reference/limits.md lists all of
-//! them. Requests that exceed a limit fail immediately and are counted by the name of the
+//! Each limit is a constant next to the code that it protects. docs/reference/limits.md lists the limits
+//! that users meet. Requests that exceed a limit fail immediately and are counted by the name of the
 //! limit ([`api::limits`]).
 //!
 //! Limits for sockets depend on the open files limit of the process. Together they use three

@@ -7,7 +7,8 @@
 The arguments run at the same time, each in a network namespace of its own. `candidate` and `consul` run PROCESSES
 real agents (100). `large` runs AGENTS agents of Causeway (10000) in one process: all start at once and stay idle. Then
 a change wakes all their blocking queries, and all servers are killed and started again. `medium` does the same with
-MEDIUM_AGENTS (2000).
+MEDIUM_AGENTS (2000). Only the servers and some of these agents get the member list, because the memory would grow with
+the square of their number. So the result shows the load on the servers, but not how fast gossip spreads.
 """
 
 import contextlib

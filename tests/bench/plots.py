@@ -1,5 +1,8 @@
 #!/usr/bin/env python3
-"""Draws the plots of docs/reference/measurements.md from its tables. `make bench` calls it; it also runs alone."""
+"""Draws the plots of docs/reference/measurements.md from its tables, and copies the headlines to the README.
+
+`make bench` calls it; it also runs alone.
+"""
 
 import re
 from collections.abc import Sequence
@@ -8,9 +11,13 @@ from html import escape
 from pathlib import Path
 
 from harness.settings import ROOT
+from page import write_blocks
 
 PAGE = ROOT / "docs/reference/measurements.md"
 IMAGES = ROOT / "docs/images"
+README = ROOT / "README.md"
+# The rows of the table `overview` that the README repeats.
+HEADLINES = "^(writes of keys per|reads of a key|HTTP lookups|DNS lookups per|idle leader)"
 
 # Distinguishable with every kind of colour blindness (Okabe and Ito).
 COLOURS = ("#0072b2", "#e69f00", "#009e73")
@@ -31,8 +38,7 @@ class Plot:
     rows: str = ""
 
     def draw(self, page: str) -> str:
-        block = page.partition(f"<!-- begin {self.block} -->")[2].partition("<!-- end ")[0].replace("`", "")
-        header, _, *rows = ([cell.strip() for cell in row.split("|")] for row in re.findall(r"(?m)^\|(.*)\|$", block))
+        header, _, *rows = read_table(page.replace("`", ""), self.block)
         groups = {self.label.format(*row): [row[header.index(column)] for column in self.columns] for row in rows}
         groups = {label: cells for label, cells in groups.items() if re.search(self.rows, label)}
         scale = BAR_LENGTH_MAX / max(number(cell) for cells in groups.values() for cell in cells)
@@ -70,8 +76,23 @@ PLOTS = (
 
 
 def write_plots(page: Path) -> None:
+    tables = page.read_text(encoding="utf-8")
     for plot in PLOTS:
-        plot.path().write_text(plot.draw(page.read_text(encoding="utf-8")), encoding="utf-8")
+        plot.path().write_text(plot.draw(tables), encoding="utf-8")
+    write_blocks(README, {"headlines": headlines(tables)}, README)
+
+
+def headlines(page: str) -> str:
+    """Returns the table for the README, with medians only."""
+    header, alignments, *rows = read_table(page, "overview")
+    medians = [[name, *(cell.split()[0] for cell in cells)] for name, *cells in rows if re.search(HEADLINES, name)]
+    return "\n".join(f"| {' | '.join(row)} |" for row in (header, alignments, *medians))
+
+
+def read_table(page: str, block: str) -> list[list[str]]:
+    """Returns the cells of each line."""
+    lines = page.partition(f"<!-- begin {block} -->")[2].partition("<!-- end ")[0]
+    return [[cell.strip() for cell in row.split("|")] for row in re.findall(r"(?m)^\|(.*)\|$", lines)]
 
 
 def number(cell: str) -> float:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from comparisons import COMPARISONS, PUBLISHED, SELF_CONTAINED
 from page import BlockError, replace_blocks, write_blocks
-from plots import PAGE, PLOTS
+from plots import PAGE, PLOTS, README, headlines
 from spread import merge
 from tables import Measurements, MissingResultError, PrintedTable, Table
 
@@ -50,6 +50,10 @@ class BlockTest(unittest.TestCase):
         self.assertEqual(len(shared), 1, "run make bench ONLY=published RUNS=3")
         for block in PUBLISHED:
             self.assertRegex(conditions[block], r", build [0-9a-f]+$")
+
+    def test_readme_repeats_the_figures_of_the_page(self) -> None:
+        table = headlines(PAGE.read_text(encoding="utf-8"))
+        self.assertIn(table, README.read_text(encoding="utf-8"), "run tests/bench/plots.py")
 
     def test_plots_show_the_tables_of_the_page(self) -> None:
         for plot in PLOTS:

@@ -9,19 +9,19 @@ use dc_server::config::keys::{
 use super::{cells, check_generated, code, header, read, row};
 
 const PAGE: &str = "docs/reference/configuration.md";
-const COLUMNS: [&str; 6] = ["key", "type", "default", "flag", "reload", "meaning"];
+const COLUMNS: [&str; 5] = ["key", "type", "default", "reload", "meaning"];
 
 #[test]
 fn page_has_every_key() {
     let page = read(PAGE);
     let rows = page.lines().map(cells).filter(|cells| cells.len() == COLUMNS.len());
-    let meanings: BTreeMap<&str, &str> = rows.map(|it| (it[0].trim_matches('`'), it[5])).collect();
+    let meanings: BTreeMap<&str, &str> =
+        rows.filter_map(|it| Some((it[0].split('`').nth(1)?, it[4]))).collect();
     let mut all: Vec<&ConfigKey> = keys::all().filter(|key| key.kind != ValueKind::Block).collect();
     all.sort_by_key(|key| key.path);
 
     let mut blocks: BTreeMap<&str, String> = BTreeMap::new();
     let mut aliases = header(&["key", "same as"]);
-    let mut ignored: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     let mut unexplained = Vec::new();
     for key in all {
         match key.support {
@@ -34,7 +34,8 @@ fn page_has_every_key() {
                 blocks.entry(block).or_default().push_str(&describe(key, meaning));
             }
             KeySupport::Alias(of) => aliases += &row(&[&code(key.path), &code(of)]),
-            KeySupport::Ignored(reason) => ignored.entry(reason).or_default().push(code(key.path)),
+            // `causeway validate` explains these keys.
+            KeySupport::Ignored(_) => {}
         }
     }
 
@@ -43,10 +44,6 @@ fn page_has_every_key() {
         text += &format!("\n## {block}\n{}{rows}", header(&COLUMNS));
     }
     text += &format!("\n## Other names of keys\n{aliases}");
-    text += &format!("\n## Keys without effect\n{}", header(&["keys", "reason"]));
-    for (reason, paths) in ignored {
-        text += &row(&[&paths.join(", "), reason]);
-    }
     check_generated(PAGE, &text);
     assert!(unexplained.is_empty(), "write the meaning of these keys in {PAGE}: {unexplained:?}");
 }
@@ -76,11 +73,14 @@ fn describe(key: &ConfigKey, meaning: &str) -> String {
         DefaultValue::Time(value) => primitives::duration::format(value),
         DefaultValue::Text(value) => value.to_owned(),
     };
-    let flag = key.command_line_flag().map(|flag| format!("-{}", flag.name)).unwrap_or_default();
+    let names = match key.command_line_flag() {
+        Some(flag) => format!("`{}`<br>`-{}`", key.path, flag.name),
+        None => code(key.path),
+    };
     let reload = match key.effect {
         ChangeEffect::AfterRestart => "",
         ChangeEffect::AfterReload => "yes",
         ChangeEffect::AfterReloadOfCertificates => "replace",
     };
-    row(&[&code(key.path), &kind, &code(&default), &code(&flag), reload, meaning])
+    row(&[&names, &kind, &code(&default), reload, meaning])
 }

@@ -19,16 +19,10 @@ fn page_has_every_metric() {
             rows.extend(declarations(rest.split("\n}").next().unwrap()));
         }
     }
-    let mut text = String::new();
-    let mut section = "";
-    for (name, row) in &rows {
-        let topic = name.split('.').nth(1).unwrap();
-        if topic != section {
-            text += &format!("\n## {topic}\n{}", header(&["metric", "type", "labels", "meaning"]));
-            section = topic;
-        }
-        text += row;
-    }
+    // A WAN gateway installs no recorder, so nobody can collect its metrics.
+    rows.retain(|name, _| !name.starts_with("causeway.gateway."));
+    let mut text = header(&["metric", "type", "labels", "meaning"]);
+    text.extend(rows.into_values());
     check_generated("docs/reference/metrics.md", &text);
 }
 

@@ -64,7 +64,7 @@ struct PendingUpdate {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub enum WakeScope {
     /// Those of the changed items.
-    Affected(ChangeSet),
+    Affected(Box<ChangeSet>),
     /// All, because the changes are not known.
     #[default]
     All,
@@ -199,8 +199,12 @@ impl Replica {
         if batch.behind {
             return Ok(BatchOutcome::Behind);
         }
-        if self.is_complete() && changes_nothing(&batch, &request) {
-            self.complete.progress = batch.kv.upto();
+        // Keys outside of the prefixes raise the progress, too. That must be published: a local server that has seen this
+        // progress would otherwise take the lower index of this mirror for a restore.
+        if self.is_complete()
+            && changes_nothing(&batch, &request)
+            && batch.kv.upto() == self.complete.progress
+        {
             return Ok(BatchOutcome::Unchanged { as_of });
         }
         let mut update = self.begin_update(&request, &batch, as_of)?;
@@ -216,7 +220,7 @@ impl Replica {
         }
         let mut unused = ChangeSet::default();
         let changes = match &mut update.wake {
-            WakeScope::Affected(changes) => changes,
+            WakeScope::Affected(changes) => &mut **changes,
             WakeScope::All | WakeScope::Replaced => &mut unused,
         };
         if let Some(gateways) = batch.gateways {
@@ -305,7 +309,7 @@ impl Replica {
             page: None,
             kv_target: 0,
             as_of,
-            wake: WakeScope::Affected(ChangeSet::default()),
+            wake: WakeScope::Affected(Box::default()),
         });
         // The version that the pages led to is gone, or this is the first page.
         if batch.since == 0 {

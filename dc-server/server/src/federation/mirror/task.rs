@@ -289,6 +289,13 @@ impl MirrorTask {
             }
         }
 
+        // A leader that was just replaced reports an age of 0 until it notices the election. So only an answer with the leader's
+        // lease proves that the datacenter has lost data.
+        if direct && batch.behind && !self.lagging {
+            self.lagging = true;
+            return Ok(Pulled { is_source_working: true, delay: Duration::ZERO });
+        }
+
         let has_leader = meta.known_leader.unwrap_or_default();
         let status = SourceStatus { as_of, has_leader, is_partial: meta.partial };
         let outcome = self.apply(batch, direct, status)?;

@@ -302,6 +302,30 @@ fn a_datacenter_restored_to_an_earlier_state_is_copied_again() {
     check_matches_history(&replica.state(), &after).unwrap();
 }
 
+/// After an election, the former leader asks the mirror of the new leader.
+#[test]
+fn a_current_mirror_is_not_behind_another_one_after_writes_of_other_keys() {
+    let mut source = SourceDatacenter::new(1_000_000);
+    let mut former_leader = Replica::new(Vec::new());
+    let mut new_leader = Replica::new(Vec::new());
+    let published = StateView::default();
+    for key in ["a", "b"] {
+        source.write(&WriteOp::KvSet {
+            key: key.into(),
+            value: vec![1].into(),
+            flags: 0,
+            cas: None,
+        });
+        source.apply(0, 1);
+        let batch = source.batch_for(0, &former_leader.next_request(), PAGE_LEN);
+        former_leader.apply(batch.clone(), Default::default()).unwrap();
+        if let Ok(BatchOutcome::Complete { .. }) = new_leader.apply(batch, Default::default()) {
+            published.publish(new_leader.state());
+        }
+    }
+    assert!(!ReplicationBatch::build(&published, &former_leader.next_request(), PAGE_LEN).behind);
+}
+
 #[test]
 fn invalid_batches_are_rejected() {
     for bytes in [&b""[..], b"\x00", b"\x01abc", b"\x02", &[1, 0xff, 0xff, 0xff]] {

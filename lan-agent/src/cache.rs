@@ -103,6 +103,7 @@ impl CachedRead {
                 kind: Some(kind.clone()),
                 name: name.clone(),
                 replicate: false,
+                known: None,
             }),
         }
     }

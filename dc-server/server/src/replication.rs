@@ -3,13 +3,13 @@
 //!
 //! ```text
 //! primary     leader ──▶ writes the entries of its own configuration, if absent
-//! secondary   leader ──blocking query──▶ primary ──whole table──▶ plan ──commands──▶ Raft
+//! secondary   leader ──blocking query──▶ primary ────changes────▶ plan ──commands──▶ Raft
 //!                                        primary ◀──changes that it lost── plan
 //! ```
 //!
 //! When the primary datacenter is unreachable, a secondary one continues with its current records
-//! and retries with exponential backoff. Each response is compared completely, so a new leader
-//! needs no saved progress. The tables are replicated independently of each other ([`follower`]).
+//! and retries with exponential backoff. A new leader, and the first request after a failure, compare the
+//! whole table, so no progress is saved. The tables are replicated independently of each other ([`follower`]).
 //!
 //! A primary that was rebuilt, or restored from an old backup, gets the lost changes back from the
 //! secondary datacenters. Until it has accepted them, nothing is copied from it. A datacenter that knows of its rebuild

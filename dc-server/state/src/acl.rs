@@ -18,7 +18,8 @@ use std::{ops::Bound, sync::Arc};
 use api::{
     acl::Secret,
     acl_record::{
-        self, AUTH_METHOD, AclDefinition, BINDING_RULE, LoginRecord, POLICY, ROLE, TOKEN, Token,
+        self, AUTH_METHOD, AclContent, AclDefinition, BINDING_RULE, LoginRecord, POLICY, ROLE,
+        TOKEN, Token,
     },
     catalog::{Text, fold},
     error_text::{ALREADY_EXISTS, UNKNOWN_TOKEN},
@@ -78,8 +79,7 @@ pub struct AclIndexes {
 impl RecordDefinition for AclDefinition {
     const RECORDS: &'static str = "ACL records";
 
-    /// About sixty thousand tokens. All global ones cross the WAN when one of them changes, although
-    /// not each time.
+    /// About sixty thousand tokens.
     const BYTES_MAX: usize = 32 * 1024 * 1024;
 
     fn kind(&self) -> &Text {
@@ -92,6 +92,16 @@ impl RecordDefinition for AclDefinition {
 
     fn body(&self) -> &Text {
         self.body()
+    }
+
+    /// The IDs of policies and roles.
+    fn links(&self) -> Vec<Text> {
+        let links = match self.content() {
+            AclContent::Token(token) => [&token.grants.policies[..], &token.roles].concat(),
+            AclContent::Role(role) => role.grants.policies.to_vec(),
+            AclContent::Policy(_) | AclContent::Login(_) | AclContent::Unknown => Vec::new(),
+        };
+        links.into_iter().map(|link| link.id).collect()
     }
 
     fn from_stored(kind: Text, name: Text, body: Text) -> Self {
@@ -175,6 +185,13 @@ impl AclTable {
         let name = acl_record::kind_name(kind);
         let stored = self.global.of_kind(name).chain(self.local.of_kind(name)).cloned();
         self.builtins(kind).chain(stored)
+    }
+
+    /// Returns the stored records of a kind that have the policy or the role with this ID.
+    pub fn linked_to(&self, kind: AclKind, id: &str) -> Vec<Arc<AclRecord>> {
+        let kind = acl_record::kind_name(kind);
+        let tables = [&self.global, &self.local];
+        tables.into_iter().flat_map(|table| table.linked_to(kind, id)).cloned().collect()
     }
 
     /// Returns the built-in records that were not changed.

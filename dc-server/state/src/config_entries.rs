@@ -3,7 +3,8 @@
 
 use api::{
     catalog::Text,
-    config_entry::{ConfigEntries, ConfigEntryDefinition},
+    config_entry::{ConfigEntries, ConfigEntryDefinition, SERVICE_INTENTIONS},
+    intention::entry::ServiceIntentions,
 };
 
 use super::record_table::{Record, RecordDefinition, RecordTable};
@@ -15,8 +16,7 @@ pub type ConfigEntryTable = RecordTable<ConfigEntryDefinition>;
 impl RecordDefinition for ConfigEntryDefinition {
     const RECORDS: &'static str = "config entries";
 
-    /// About ten thousand services with a resolver each. All entries cross the WAN whenever one of
-    /// them changes.
+    /// About ten thousand services with a resolver each.
     const BYTES_MAX: usize = 8 * 1024 * 1024;
 
     fn kind(&self) -> &Text {
@@ -29,6 +29,14 @@ impl RecordDefinition for ConfigEntryDefinition {
 
     fn body(&self) -> &Text {
         &self.body
+    }
+
+    /// The sources of intentions.
+    fn links(&self) -> Vec<Text> {
+        if &*self.kind != SERVICE_INTENTIONS {
+            return Vec::new();
+        }
+        ServiceIntentions::from_stored(&self.name, &self.body).source_names()
     }
 
     fn from_stored(kind: Text, name: Text, body: Text) -> Self {

@@ -96,6 +96,8 @@ pub struct ChangeSet {
     pub queries: bool,
     /// Records of access control that were set or deleted.
     pub acl: Vec<RecordKey>,
+    /// What the changed entries and records of access control refer to, or referred to before the change.
+    pub links: Vec<record_table::Link>,
     /// Sessions that were created, have ended, or have locked other keys than before.
     pub sessions: Vec<Arc<sessions::Session>>,
     /// IDs of sessions that have acquired or lost a lock. Each command moves them to `sessions`.
@@ -119,6 +121,7 @@ impl ChangeSet {
             coordinates,
             queries,
             acl,
+            links,
             sessions,
             lock_holders,
             failovers,
@@ -132,6 +135,7 @@ impl ChangeSet {
         self.coordinates.extend(coordinates);
         self.queries |= queries;
         self.acl.extend(acl);
+        self.links.extend(links);
         self.sessions.extend(sessions);
         self.lock_holders.extend(lock_holders);
         self.failovers.extend(failovers);
@@ -315,7 +319,17 @@ impl ReplicatedState {
             return Ok(ApplyResult::PrimaryChanged);
         }
         let first_change = touched.catalog_parts.len();
+        let first_entry = touched.config_entries.len();
+        let first_acl = touched.acl.len();
+        let before = (self.config_entries.clone(), self.acl.clone());
         let applied = self.execute_with_author(index, command, op, touched)?;
+        for (entries, acl) in [(&before.0, &before.1), (&self.config_entries, &self.acl)] {
+            touched.links.extend(entries.links_of(&touched.config_entries[first_entry..]));
+            for table in [acl.global(), acl.local()] {
+                touched.links.extend(table.links_of(&touched.acl[first_acl..]));
+            }
+        }
+
         self.catalog.link_gateways(&self.config_entries, touched);
         self.end_invalid_sessions(index, first_change, touched);
         self.sessions.record_lock_changes(index, touched);

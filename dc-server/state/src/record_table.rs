@@ -16,10 +16,12 @@ mod rows;
 use std::{borrow::Cow, fmt, sync::Arc};
 
 use api::{catalog::Text, rpc::RpcError};
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
+use primitives::hash::hash;
 use serde::{Deserialize, Serialize};
+use topology::letter_case::comparable;
 
-pub use rows::{RecordText, StoredRecord, TableIndexes};
+pub use rows::{RecordText, StoredRecord, TableDigest, TableIndexes};
 
 use super::catalog::FoldedKey;
 use changes::{Change, ChangeKind, ChangeTime, RecordChanges};
@@ -47,6 +49,11 @@ pub trait RecordDefinition: Clone + PartialEq + fmt::Debug {
 
     /// The whole definition in its stored form.
     fn body(&self) -> &Text;
+
+    /// The names that the record refers to, by which [`RecordTable::linked_to`] finds it.
+    fn links(&self) -> Vec<Text> {
+        Vec::new()
+    }
 
     /// Restores a definition from storage. It may come from a later version, so it is never
     /// rejected.
@@ -78,11 +85,19 @@ pub struct RecordKey {
     pub name: FoldedKey,
 }
 
+/// A name that records refer to, in the form in which names are compared.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Link(Text);
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordTable<D> {
     kinds: OrdMap<Text, RecordsOfKind<D>>,
     index: u64,
     bytes: usize,
+    /// The wrapping sum of the hashes of all records.
+    hash_sum: u64,
+    /// Each record, under each of its links.
+    links: OrdSet<(Link, RecordKey)>,
     /// The deletion times of records that no longer exist.
     deletions: OrdMap<RecordKey, ChangeTime>,
     /// Records that were last changed at this time or earlier may have been deleted without a
@@ -100,6 +115,12 @@ impl RecordKey {
     /// `name` is case-insensitive.
     pub fn new(kind: &Text, name: &str) -> Self {
         Self { kind: kind.clone(), name: folded(name).into() }
+    }
+}
+
+impl Link {
+    pub fn new(name: &str) -> Self {
+        Self(String::from_iter(comparable(name)).into())
     }
 }
 
@@ -128,6 +149,22 @@ impl<D: RecordDefinition> Record<D> {
     fn len(&self) -> usize {
         RECORD_FRAME_LEN + self.definition.body().len()
     }
+
+    fn links(&self) -> impl Iterator<Item = Link> + use<D> {
+        self.definition.links().into_iter().map(|name| Link::new(&name))
+    }
+
+    /// Returns a hash that is the same in all datacenters that have this version of the record.
+    fn version_hash(&self) -> u64 {
+        let texts = [self.definition.kind(), self.definition.name(), self.definition.body()];
+        let indexes = [self.create_index, self.modify_index].map(u64::to_le_bytes);
+        hash(
+            texts
+                .iter()
+                .flat_map(|text| text.bytes().chain([0]))
+                .chain(indexes.into_iter().flatten()),
+        )
+    }
 }
 
 impl<D> Default for RecordTable<D> {
@@ -136,6 +173,8 @@ impl<D> Default for RecordTable<D> {
             kinds: OrdMap::default(),
             index: 0,
             bytes: 0,
+            hash_sum: 0,
+            links: OrdSet::default(),
             deletions: OrdMap::default(),
             forgotten: None,
         }
@@ -189,6 +228,21 @@ impl<D: RecordDefinition> RecordTable<D> {
         kind: &str,
     ) -> impl Iterator<Item = &'a Arc<Record<D>>> + use<'a, D> {
         self.kinds.get(kind).into_iter().flat_map(|kind| kind.records.values())
+    }
+
+    /// Returns the records of a kind that refer to a name, sorted by their own names.
+    pub fn linked_to(&self, kind: &str, name: &str) -> Vec<&Arc<Record<D>>> {
+        let first = (Link::new(name), RecordKey::new(&kind.into(), ""));
+        let following = self.links.range(first.clone()..);
+        let linked = following.take_while(|(link, key)| *link == first.0 && &*key.kind == kind);
+        linked.filter_map(|(_, key)| self.get(kind, &key.name)).collect()
+    }
+
+    /// Returns the links of the records with these keys.
+    pub(super) fn links_of(&self, keys: &[RecordKey]) -> impl Iterator<Item = Link> {
+        keys.iter()
+            .filter_map(|key| self.get(&key.kind, &key.name))
+            .flat_map(|record| record.links())
     }
 
     /// Returns all records, sorted by kind and name.
@@ -327,11 +381,24 @@ impl<D: RecordDefinition> RecordTable<D> {
         let kind = self.kinds.entry(key.kind.clone()).or_default();
         kind.index = kind.index.max(record.changed_index);
         self.index = self.index.max(record.changed_index);
-        self.bytes += record.len();
-        if let Some(replaced) = kind.records.insert(key.name.clone(), Arc::new(record)) {
-            self.bytes -= replaced.len();
+
+        let record = Arc::new(record);
+        if let Some(replaced) = kind.records.insert(key.name.clone(), record.clone()) {
+            self.subtract(&key, &replaced);
         }
+        self.bytes += record.len();
+        self.hash_sum = self.hash_sum.wrapping_add(record.version_hash());
+        self.links.extend(record.links().map(|link| (link, key.clone())));
         touched.push(key);
+    }
+
+    /// Takes a record that is no longer stored out of the size, the hash and the links.
+    fn subtract(&mut self, key: &RecordKey, record: &Record<D>) {
+        self.bytes -= record.len();
+        self.hash_sum = self.hash_sum.wrapping_sub(record.version_hash());
+        for link in record.links() {
+            self.links.remove(&(link, key.clone()));
+        }
     }
 
     fn remove(
@@ -346,7 +413,7 @@ impl<D: RecordDefinition> RecordTable<D> {
         let Some(removed) = kind.records.remove(&key.name) else { return };
         kind.index = index;
         self.index = index;
-        self.bytes -= removed.len();
+        self.subtract(key, &removed);
         touched.push(key.clone());
     }
 

@@ -17,7 +17,7 @@ use super::{
     ChangeSet,
     catalog::{self, CatalogPart},
     kv::KvKey,
-    record_table::RecordKey,
+    record_table::{Link, RecordKey},
 };
 
 /// What a watcher waits for.
@@ -38,6 +38,10 @@ pub enum WatchTopic {
     Queries,
     /// All records of access control. They rarely change.
     Acl,
+    /// The records of access control of a kind.
+    AclKind(Text),
+    /// The intentions from a service, or the tokens and roles that have a policy or a role.
+    Link(Link),
     /// A session, by its ID.
     Session(Text),
     /// The sessions of a node.
@@ -115,6 +119,12 @@ impl WatchRegistry {
             }
             if !touched.acl.is_empty() {
                 registry.collect(&WatchTopic::Acl, &mut woken);
+            }
+            for record in &touched.acl {
+                registry.collect(&WatchTopic::AclKind(record.kind.clone()), &mut woken);
+            }
+            for link in &touched.links {
+                registry.collect(&WatchTopic::Link(link.clone()), &mut woken);
             }
             if touched.queries {
                 registry.collect(&WatchTopic::Queries, &mut woken);

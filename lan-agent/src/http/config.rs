@@ -44,6 +44,7 @@ pub(super) async fn get(cx: RequestContext) -> ApiResult {
         kind: Some(kind.clone()).filter(|kind| !kind.is_empty()),
         name: name.clone(),
         replicate: false,
+        known: None,
     });
     let mut answer = if cx.query.has("cached") && !kind.is_empty() {
         let read = CachedRead::Config { kind: kind.clone(), name: name.clone() };

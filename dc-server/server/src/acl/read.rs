@@ -46,7 +46,11 @@ pub fn answer(
 ) -> Result<Option<Bytes>, RpcError> {
     let found = match &read.select {
         AclSelect::All(filter) => {
-            let records = table.all(read.kind).filter(|record| matches(record, filter));
+            let candidates = match read.linked_id() {
+                Some(id) => table.linked_to(read.kind, id),
+                None => table.all(read.kind).collect(),
+            };
+            let records = candidates.into_iter().filter(|record| matches(record, filter));
             let list = records.filter(|record| !is_expired(record, cx.now_ms));
             return Ok(Some(to_bytes(&list.map(|it| listed(table, &it, cx)).collect::<Vec<_>>())));
         }

@@ -215,8 +215,12 @@ mod tests {
                 assert_eq!(decided(&dc1, origin), Route::AsLeader);
             }
         }
-        let read =
-            Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false });
+        let read = Operation::Read(RecordRead::ConfigRead {
+            kind: None,
+            name: None,
+            replicate: false,
+            known: None,
+        });
         let request = request(read, Consistency::Default, None);
         assert_eq!(decide(&request, Origin::Agent, &dc2, None, context), Route::AsLeader);
     }

@@ -1,6 +1,8 @@
 //! Reads of the service mesh: its certificate authority, intentions and discovery chains as JSON. No
 //! answer contains a key.
 
+use std::collections::BTreeMap;
+
 use answers::{
     certificates::{RootCertificate, RootList},
     mesh::{CaStatus, Intermediate, Root},
@@ -24,7 +26,7 @@ use serde_json::{Value, json};
 use state::{
     ReplicatedState,
     config_entries::{ConfigEntry, ConfigEntryTable},
-    record_table::RecordKey,
+    record_table::{Link, RecordKey},
     watch::WatchTopic,
 };
 use topology::{Datacenter, letter_case::is_same_name};
@@ -36,6 +38,8 @@ enum MeshSource<'a> {
     Authority,
     /// The entries of a destination and of the wildcard.
     Destination([&'a str; 2]),
+    /// The entries with intentions from a source, or from the wildcard.
+    Source([&'a str; 2]),
     AllIntentions,
     /// The entries that the chain of a service depends on, and the trust domain.
     Chain(&'a Text),
@@ -53,9 +57,8 @@ impl<'a> MeshSource<'a> {
             | MeshRead::Intention(IntentionKey::Names { destination, .. }) => {
                 Self::Destination([destination, WILDCARD])
             }
-            MeshRead::Intentions
-            | MeshRead::IntentionsFrom(_)
-            | MeshRead::Intention(IntentionKey::Id(_)) => Self::AllIntentions,
+            MeshRead::IntentionsFrom(source) => Self::Source([source, WILDCARD]),
+            MeshRead::Intentions | MeshRead::Intention(IntentionKey::Id(_)) => Self::AllIntentions,
             MeshRead::DiscoveryChain(request) => Self::Chain(&request.service),
         }
     }
@@ -68,6 +71,7 @@ pub(super) fn topics(state: &ReplicatedState, read: &MeshRead) -> Vec<WatchTopic
         MeshSource::Destination(names) => {
             names.map(|name| WatchTopic::ConfigEntry(RecordKey::new(&kind, name))).into()
         }
+        MeshSource::Source(names) => names.map(|name| WatchTopic::Link(Link::new(name))).into(),
         MeshSource::AllIntentions => vec![WatchTopic::ConfigKind(kind)],
         MeshSource::Chain(service) => {
             let entries = dependencies(state.config_entries(), service).into_iter();
@@ -81,6 +85,9 @@ pub(super) fn topics(state: &ReplicatedState, read: &MeshRead) -> Vec<WatchTopic
 pub(super) fn source_len(entries: &ConfigEntryTable, read: &MeshRead) -> usize {
     match MeshSource::of(read) {
         MeshSource::AllIntentions => entries.size(),
+        MeshSource::Source([source, _]) => {
+            entries_from(entries, source).map(|entry| entry.definition.body.len()).sum()
+        }
         // Splits and failovers multiply the targets.
         MeshSource::Chain(service) => {
             let names = dependencies(entries, service);
@@ -108,7 +115,7 @@ pub(super) fn head(state: &ReplicatedState, read: &MeshRead) -> (u64, bool) {
                 .into_iter()
                 .fold(0, u64::max)
         }
-        MeshSource::AllIntentions => of_kind,
+        MeshSource::Source(_) | MeshSource::AllIntentions => of_kind,
         MeshSource::Chain(service) => {
             let changes = dependencies(entries, service).into_iter().filter_map(|(kind, name)| {
                 let entry = entries.get(kind, &name);
@@ -157,7 +164,8 @@ pub(super) fn body(
             list(all(entries).filter(is_visible).collect())
         }
         MeshRead::IntentionsFrom(source) => {
-            list(all(entries).filter(|it| intention::covers(&it.source_name, source)).collect())
+            let candidates = entries_from(entries, source).flat_map(of_entry);
+            list(candidates.filter(|it| intention::covers(&it.source_name, source)).collect())
         }
         MeshRead::IntentionsTo(destination) => list(intentions_to(entries, destination)),
         MeshRead::DecidingIntention { source, destination } => {
@@ -207,6 +215,16 @@ fn find(entries: &ConfigEntryTable, key: &IntentionKey) -> Option<Intention> {
 
 fn all(entries: &ConfigEntryTable) -> impl Iterator<Item = Intention> + '_ {
     entries.of_kind(SERVICE_INTENTIONS).flat_map(|entry| of_entry(entry))
+}
+
+/// Returns the entries that have an intention whose source includes a service.
+fn entries_from<'a>(
+    entries: &'a ConfigEntryTable,
+    source: &str,
+) -> impl Iterator<Item = &'a ConfigEntry> + use<'a> {
+    let linked = [source, WILDCARD].map(|name| entries.linked_to(SERVICE_INTENTIONS, name));
+    let by_name = linked.into_iter().flatten().map(|entry| (&entry.definition.name, &**entry));
+    BTreeMap::from_iter(by_name).into_values()
 }
 
 /// Returns the intentions whose destination includes a service.

@@ -47,7 +47,7 @@ pub fn topics(state: &ReplicatedState, operation: &Operation) -> Vec<WatchTopic>
             let parts = lookup::parts(state.catalog(), lookup);
             parts.into_iter().map(WatchTopic::Catalog).collect()
         }
-        Operation::AclRead(_) => vec![WatchTopic::Acl],
+        Operation::AclRead(read) => stored_records::acl_topics(read),
         _ => Vec::new(),
     }
 }
@@ -206,7 +206,7 @@ fn record_head(state: &ReplicatedState, read: &RecordRead, authorizer: &Authoriz
             // ones.
             (state.clock().created_ms().saturating_add(state.config_entries().index()), true)
         }
-        RecordRead::ConfigRead { kind, name, replicate: false } => {
+        RecordRead::ConfigRead { kind, name, .. } => {
             let all = state.config_entries();
             match (kind, name) {
                 (Some(kind), Some(name)) => match all.get(kind, name) {
@@ -254,15 +254,15 @@ pub(super) fn body(
         {
             return Err(RpcError::Failed("the federation has not accepted these ACLs".to_owned()));
         }
-        RecordRead::ConfigRead { replicate: true, .. } => Some(state.config_entries().encode()),
-        RecordRead::ConfigRead { kind, name, replicate: false } => {
+        RecordRead::ConfigRead { replicate: true, known, .. } => {
+            Some(state.config_entries().encode_changes(*known))
+        }
+        RecordRead::ConfigRead { kind, name, .. } => {
             let kind = kind.as_deref();
             let name = name.as_deref();
             stored_records::config_entries(state.config_entries(), kind, name, visibility)
         }
-        RecordRead::AclReplicate { known_deletions } => {
-            Some(state.acl().global().encode_without(*known_deletions))
-        }
+        RecordRead::AclReplicate { known } => Some(state.acl().global().encode_changes(*known)),
         RecordRead::CoordinateRead(CoordinateRead { node }) => {
             stored_records::coordinates(state, node.as_ref(), visibility)
         }

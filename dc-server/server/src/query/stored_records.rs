@@ -22,7 +22,9 @@ use state::{
     config_entries::{ConfigEntry, ConfigEntryTable},
     coordinates::StoredCoordinate,
     prepared_queries::{PreparedQueryEntry, PreparedQueryTable},
+    record_table::Link,
     sessions::Session,
+    watch::WatchTopic,
 };
 
 use super::{
@@ -182,11 +184,23 @@ fn query_json(
 /// Returns the index of an answer about access control. Links have the current names of policies and
 /// roles, and disappear with them, so the answer also changes with these.
 pub fn acl_index(table: &AclTable, read: &AclRead) -> u64 {
-    let linked: &[AclKind] = match read.kind {
+    let own = table.index_of_kind(read.kind);
+    linked_kinds(read.kind).iter().map(|kind| table.index_of_kind(*kind)).fold(own, u64::max)
+}
+
+/// Returns what a blocking query for records of access control must watch.
+pub(super) fn acl_topics(read: &AclRead) -> Vec<WatchTopic> {
+    let Some(id) = read.linked_id() else { return vec![WatchTopic::Acl] };
+    let kinds = linked_kinds(read.kind).iter().map(|kind| api::acl_record::kind_name(*kind));
+    let names = kinds.map(|kind| WatchTopic::AclKind(kind.into()));
+    names.chain([WatchTopic::Link(Link::new(id))]).collect()
+}
+
+/// Returns the kinds whose names appear in the records of a kind.
+fn linked_kinds(kind: AclKind) -> &'static [AclKind] {
+    match kind {
         AclKind::Token => &[AclKind::Policy, AclKind::Role],
         AclKind::Role => &[AclKind::Policy],
         AclKind::Policy | AclKind::AuthMethod | AclKind::BindingRule => &[],
-    };
-    let own = table.index_of_kind(read.kind);
-    linked.iter().map(|kind| table.index_of_kind(*kind)).fold(own, u64::max)
+    }
 }

@@ -36,10 +36,8 @@ const WAIT_TIME: Duration = Duration::from_secs(60);
 /// Minimum time between two requests. Changes in between are transferred together.
 const REQUEST_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
-/// Average rate at which a table that changes all the time is transferred, in bytes per second.
-/// Each change transfers the whole table: one of 100 KiB at most every 0.2 seconds, one of 8 MiB at
-/// most every 8 seconds. So a secondary datacenter never uses more than about 8 Mbit/s of the WAN,
-/// and small tables are still replicated at once.
+/// Highest average rate of the responses, in bytes per second. After a whole table of 8 MiB, the next request waits for
+/// 8 seconds. So a secondary datacenter never uses more than about 8 Mbit/s of the WAN.
 const TRANSFER_RATE: usize = 1024 * 1024;
 
 /// Maximum wait for a promoted datacenter to copy the changes of the former primary, which has a shorter limit.
@@ -89,6 +87,8 @@ pub(super) struct PrimaryFollower<'a> {
     random: SmallRng,
     /// Index of the primary up to which the table is replicated; 0 if unknown.
     index: u64,
+    /// The index that the primary's table had then. Unlike `index`, it does not identify the cluster.
+    table_index: u64,
     /// When the table was last known to be identical.
     last_success: Instant,
     /// Whether this leader has recorded that the table is replicated.
@@ -114,6 +114,7 @@ impl<'a> PrimaryFollower<'a> {
             metrics: table.metrics(),
             random: SmallRng::seed_from_u64(context.server.next_seed()),
             index: 0,
+            table_index: 0,
             last_success: Instant::now(),
             is_recorded: false,
             failures: 0,
@@ -151,14 +152,19 @@ impl<'a> PrimaryFollower<'a> {
         Ok(())
     }
 
-    /// Fetches the whole table once and applies the differences. Returns the size of the response.
+    /// Fetches the table or its changes once, and applies the differences. Returns the size of the response.
     async fn sync(&mut self) -> Result<usize, ReplicationError> {
         if !self.is_recorded && self.context.primary.epoch > 0 {
             self.wait_for_take_over().await?;
         }
         let Response { comparison, index, len } = self.fetch().await?;
-        let Comparison { plan: SyncPlan { pull, push }, acl_indexes, merged_tokens, is_foreign } =
-            comparison;
+        let Comparison {
+            plan: SyncPlan { pull, push },
+            table_index,
+            acl_indexes,
+            merged_tokens,
+            is_foreign,
+        } = comparison;
         let ReplicationContext { server, primary, status, .. } = self.context;
         match is_foreign {
             Some(is_foreign) if !joining::admit(server, primary, is_foreign).await? => {
@@ -195,6 +201,7 @@ impl<'a> PrimaryFollower<'a> {
             info!(%primary, changes = pull.changes(), "{table} replicated");
         }
         self.index = index;
+        self.table_index = table_index;
         self.last_failure = None;
         self.last_success = Instant::now();
         if std::mem::take(&mut self.failures) > 0 {
@@ -230,7 +237,8 @@ impl<'a> PrimaryFollower<'a> {
     /// Fetches the table when it has changed, and compares it with the one of this datacenter.
     async fn fetch(&mut self) -> Result<Response, ReplicationError> {
         if self.index > 0 {
-            let operation = self.table.read_update(&self.context.server.raft.view().load());
+            let view = self.context.server.raft.view();
+            let operation = self.table.read_changes(&view.load(), self.table_index);
             let blocking = Blocking { index: self.index, wait: WAIT_TIME };
             let request = self.request(operation, Some(blocking));
             match self.fetch_with(request).await {

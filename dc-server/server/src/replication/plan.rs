@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use api::catalog::Text;
 use bytes::Bytes;
 use state::record_table::{
-    Record, RecordDefinition, RecordKey, RecordTable, RecordText,
+    Record, RecordDefinition, RecordKey, RecordTable, RecordText, TableDigest,
     changes::{Change, ChangeKind, ChangeTime, RecordChanges},
 };
 
@@ -122,6 +122,21 @@ pub(super) fn plan<D: RecordDefinition>(
         }
     }
     SyncPlan { pull, push }
+}
+
+/// Plans to apply the latest changes of the primary. Fails unless they lead to the table with `digest`.
+pub(super) fn plan_changes<D: RecordDefinition>(
+    local: &RecordTable<D>,
+    changes: &PrimaryTable,
+    digest: TableDigest,
+) -> Result<SyncPlan, InvalidResponse> {
+    let pull = later_changes(local, changes);
+    let mut updated = local.clone();
+    pull.iter().for_each(|batch| updated.replicate(local.index(), batch, &mut Vec::new()));
+    if !updated.has_digest(digest) {
+        return Err(InvalidResponse::new("the tables differ in more than the latest changes"));
+    }
+    Ok(SyncPlan { pull, push: ChangeBatches::default() })
 }
 
 /// Returns the changes of any other datacenter that are later than those here. Unlike [`plan`], it never concludes anything
@@ -261,18 +276,12 @@ pub(super) fn shares_history<D: RecordDefinition>(
     }
 }
 
-/// Parses a whole table in the response of the primary datacenter.
+/// Parses a whole table in the response of another datacenter.
 pub(super) fn parse(body: &Bytes) -> Result<PrimaryTable, InvalidResponse> {
-    PrimaryTable::decode(body).map_err(InvalidResponse::new)
-}
-
-/// Parses a table that may omit the deletions that `local` has.
-pub(super) fn parse_with<D: RecordDefinition>(
-    local: &RecordTable<D>,
-    body: &Bytes,
-) -> Result<PrimaryTable, InvalidResponse> {
-    let table = PrimaryTable::decode_with(body, local).map_err(InvalidResponse::new)?;
-    table.ok_or_else(|| InvalidResponse::new("the omitted deletions differ from the local ones"))
+    match PrimaryTable::decode(body).map_err(InvalidResponse::new)? {
+        (table, None) => Ok(table),
+        (_, Some(_)) => Err(InvalidResponse::new("it only has the latest changes")),
+    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use api::{
     acl_record::{self, AclDefinition},
     catalog::Text,
     config_entry::ConfigEntryDefinition,
-    rpc::{Operation, RecordRead, RecordWrite},
+    rpc::{Operation, RecordRead, RecordWrite, feed::KnownRecords},
 };
 use bytes::Bytes;
 use state::{
@@ -18,7 +18,7 @@ use topology::Datacenter;
 
 use super::{
     joining, merged_tokens,
-    plan::{self, InvalidResponse, SyncPlan, TableOrigin, plan},
+    plan::{InvalidResponse, PrimaryTable, SyncPlan, TableOrigin, plan, plan_changes},
 };
 use crate::metrics::{AclReplicationMetrics, ConfigReplicationMetrics, ReplicationMetrics};
 
@@ -36,6 +36,8 @@ pub(super) enum ReplicatedTable {
 #[derive(Debug)]
 pub(super) struct Comparison {
     pub(super) plan: SyncPlan,
+    /// The index of the primary's table.
+    pub(super) table_index: u64,
     /// The primary's indexes of policies, roles and tokens; `None` for other tables.
     pub(super) acl_indexes: Option<[u64; 3]>,
     /// The result of [`merged_tokens::find`].
@@ -78,25 +80,29 @@ impl ReplicatedTable {
         Duration::from_secs((bytes_max / THROUGHPUT_MIN) as u64)
     }
 
-    /// Returns the request for the primary's table.
+    /// Returns the request for the primary's whole table.
     pub(super) fn read(self) -> Operation {
-        match self {
-            ReplicatedTable::ConfigEntries => Operation::CONFIG_REPLICATE,
-            ReplicatedTable::Acl => {
-                Operation::Read(RecordRead::AclReplicate { known_deletions: None })
-            }
-        }
+        self.read_unknown(None)
     }
 
-    /// Like [`Self::read`], but the response may omit the deletions of tokens, policies and roles that `state` has.
-    pub(super) fn read_update(self, state: &ReplicatedState) -> Operation {
-        match self {
-            ReplicatedTable::ConfigEntries => self.read(),
-            ReplicatedTable::Acl => {
-                let known_deletions = state.acl().global().deletion_period();
-                Operation::Read(RecordRead::AclReplicate { known_deletions })
+    /// Returns the request for the changes since the primary's table had `table_index`.
+    pub(super) fn read_changes(self, state: &ReplicatedState, table_index: u64) -> Operation {
+        let acl = state.acl().global();
+        self.read_unknown(match self {
+            ReplicatedTable::ConfigEntries => Some(state.config_entries().known(table_index)),
+            // The first records decide whether this datacenter needs an acceptance.
+            ReplicatedTable::Acl if acl.is_empty() => None,
+            ReplicatedTable::Acl => Some(acl.known(table_index)),
+        })
+    }
+
+    fn read_unknown(self, known: Option<KnownRecords>) -> Operation {
+        Operation::Read(match self {
+            ReplicatedTable::ConfigEntries => {
+                RecordRead::ConfigRead { kind: None, name: None, replicate: true, known }
             }
-        }
+            ReplicatedTable::Acl => RecordRead::AclReplicate { known },
+        })
     }
 
     /// Returns the request that restores changes in the primary datacenter.
@@ -129,31 +135,36 @@ impl ReplicatedTable {
         origin: TableOrigin,
         body: &Bytes,
     ) -> Result<Comparison, InvalidResponse> {
-        match self {
-            ReplicatedTable::ConfigEntries => {
-                let local = state.config_entries();
-                let plan = plan(local, origin, &plan::parse(body)?);
-                Ok(Comparison {
-                    plan,
-                    acl_indexes: None,
-                    merged_tokens: Vec::new(),
-                    is_foreign: None,
-                })
+        let (primary, digest) = PrimaryTable::decode(body).map_err(InvalidResponse::new)?;
+        let entries = state.config_entries();
+        let acl = state.acl().global();
+        let plan = match (self, digest) {
+            (ReplicatedTable::ConfigEntries, None) => plan(entries, origin, &primary),
+            (ReplicatedTable::ConfigEntries, Some(digest)) => {
+                plan_changes(entries, &primary, digest)?
             }
-            ReplicatedTable::Acl => {
-                let primary = plan::parse_with(state.acl().global(), body)?;
-                let plan = plan(state.acl().global(), origin, &primary);
-                let indexes = acl_record::GLOBAL_KINDS.map(|kind| primary.index_of_kind(kind));
-                let is_foreign = Some(joining::is_foreign(state, &primary));
-                // Before the first copy, an operator has accepted the tokens that are foreign.
-                let merged_tokens = if state.primary().has_followed(ReplicatedRecords::Acl) {
-                    merged_tokens::find(state, &primary)
-                } else {
-                    Vec::new()
-                };
-                Ok(Comparison { plan, acl_indexes: Some(indexes), merged_tokens, is_foreign })
-            }
-        }
+            (ReplicatedTable::Acl, None) => plan(acl, origin, &primary),
+            (ReplicatedTable::Acl, Some(digest)) => plan_changes(acl, &primary, digest)?,
+        };
+
+        let is_acl = self == ReplicatedTable::Acl;
+        // Changes only follow a complete copy, so they are of the same history.
+        let is_whole_acl = is_acl && digest.is_none();
+        // Before the first copy, an operator has accepted the tokens that are foreign.
+        let merged_tokens = if is_whole_acl && state.primary().has_followed(ReplicatedRecords::Acl)
+        {
+            merged_tokens::find(state, &primary)
+        } else {
+            Vec::new()
+        };
+        Ok(Comparison {
+            plan,
+            table_index: primary.index(),
+            acl_indexes: is_acl
+                .then(|| acl_record::GLOBAL_KINDS.map(|kind| primary.index_of_kind(kind))),
+            merged_tokens,
+            is_foreign: is_acl.then(|| is_whole_acl && joining::is_foreign(state, &primary)),
+        })
     }
 }
 

@@ -34,8 +34,6 @@ pub enum ChangeKind {
 }
 
 /// Changes that a datacenter copies from another one.
-///
-/// Older servers, which do not know deletion times, only read which records are gone.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordChanges {
     #[serde(default)]

@@ -1,11 +1,12 @@
 //! Records as rows, for snapshots and for replication from the primary datacenter.
 //!
-//! Thousands of deletions can be much larger than the records. So the primary replaces the deletions that the
-//! receiver already knows with their digest. The receiver inserts its own, and needs the whole table if they differ.
+//! After the first copy, the primary only sends the changes since the last response, and a digest of its whole table. The
+//! receiver needs the whole table if its own would have another digest after these changes. So nothing depends on the
+//! primary keeping its history: it may have been rebuilt, or started from an old disk.
 
 use std::{collections::BTreeMap, ops::Bound};
 
-use api::catalog::Text;
+use api::{catalog::Text, rpc::feed::KnownRecords};
 use bytes::Bytes;
 use primitives::{hash::hash, msgpack};
 use serde::{Deserialize, Serialize};
@@ -69,24 +70,17 @@ struct TableContents {
     #[serde(rename = "entries")]
     records: Vec<StoredRecord>,
     indexes: TableIndexes,
-    /// Only set if the receiver has asked for it.
+    /// Only set if the records and deletions that the receiver knows are left out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    omitted: Option<OmittedDeletions>,
+    digest: Option<TableDigest>,
 }
 
-/// Stands for all deletions with `after < time < before`. Both limits are exclusive, because a table may know
-/// only some of the deletions of one millisecond.
-#[derive(Serialize, Deserialize)]
-struct OmittedDeletions {
-    after: ChangeTime,
-    before: ChangeTime,
-    digest: u64,
-}
-
-impl OmittedDeletions {
-    fn contains(&self, time: ChangeTime) -> bool {
-        self.after < time && time < self.before
-    }
+/// Identifies the records of a table, and its deletions after a time. Tables differ in which earlier deletions they have forgotten.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableDigest {
+    records: u64,
+    deletions_after: ChangeTime,
+    deletions: u64,
 }
 
 /// Earlier versions remembered no deletions.
@@ -159,82 +153,70 @@ impl RecordDefinition for RecordText {
 impl<D: RecordDefinition> RecordTable<D> {
     /// Returns everything that is not part of a record.
     pub fn indexes(&self) -> TableIndexes {
-        let kinds = self.kinds.iter().map(|(name, kind)| (name.clone(), kind.index));
-        let deletions =
-            self.deletions().map(|(key, time)| (key.kind.clone(), Text::from(&*key.name), *time));
-        let kinds = kinds.collect();
+        self.indexes_since(ChangeTime::CONFIGURED)
+    }
+
+    /// Leaves out the deletions before `first`.
+    fn indexes_since(&self, first: ChangeTime) -> TableIndexes {
+        let kinds = self.kinds.iter().map(|(name, kind)| (name.clone(), kind.index)).collect();
+        let deletions = self.deletions().filter(|(_, time)| **time >= first);
+        let deletions = deletions.map(|(key, time)| (key.kind.clone(), key.name.clone(), *time));
         let deletions = deletions.collect();
         TableIndexes { index: self.index, kinds, deletions, forgotten: self.forgotten }
     }
 
-    /// Encodes the table for another datacenter.
-    pub fn encode(&self) -> Bytes {
-        self.encode_without(None)
-    }
-
-    /// Returns the times of the earliest and the latest deletion in milliseconds; `None` if there is none.
-    pub fn deletion_period(&self) -> Option<(u64, u64)> {
+    /// Describes this table to the primary, whose table had `index` when both were last identical.
+    pub fn known(&self, index: u64) -> KnownRecords {
         let times = || self.deletions.values().map(|time| time.ms());
-        times().min().zip(times().max())
+        KnownRecords { index, deletions_ms: times().min().zip(times().max()).unwrap_or_default() }
     }
 
-    /// Encodes the table without the deletions within the [`Self::deletion_period`] of the receiver.
-    pub fn encode_without(&self, known_period: Option<(u64, u64)>) -> Bytes {
-        let mut indexes = self.indexes();
-        let omitted = known_period.map(|(first_ms, last_ms)| {
-            // The receiver still has deletions that this table has forgotten.
-            let after = ChangeTime::at(first_ms).max(self.forgotten.unwrap_or_default());
-            let period = OmittedDeletions { after, before: ChangeTime::at(last_ms), digest: 0 };
-            OmittedDeletions { digest: self.digest_of(&period), ..period }
-        });
-        if let Some(omitted) = &omitted {
-            indexes.deletions.retain(|(_, _, time)| !omitted.contains(*time));
-        }
-
-        let records = self.all().map(|record| StoredRecord::of(&**record)).collect();
-        msgpack::encode(&TableContents { records, indexes, omitted })
-            .expect("maps of text and numbers can always be encoded")
-            .into()
+    /// Encodes the whole table for another datacenter.
+    pub fn encode(&self) -> Bytes {
+        self.encode_changes(None)
     }
 
-    /// Decodes the result of [`Self::encode`].
-    pub fn decode(bytes: &[u8]) -> Result<Self, msgpack::DecodeError> {
-        let TableContents { records, indexes, .. } = msgpack::decode(bytes)?;
-        Ok(Self::from_rows(records, indexes))
+    /// Encodes what a receiver lacks.
+    pub fn encode_changes(&self, known: Option<KnownRecords>) -> Bytes {
+        let is_new = |index: u64| known.is_none_or(|known| index > known.index);
+        let kinds = self.kinds.values().filter(|kind| is_new(kind.index));
+        let records = kinds.flat_map(|kind| kind.records.values());
+        let records = records.filter(|record| is_new(record.changed_index));
+        let records = records.map(|record| StoredRecord::of(&**record)).collect();
+
+        let contents = match known {
+            None => TableContents { records, indexes: self.indexes(), digest: None },
+            Some(KnownRecords { deletions_ms: (first_ms, last_ms), .. }) => {
+                // The receiver may know only some of the deletions of its first and its last millisecond.
+                let after = ChangeTime::at(first_ms).max(self.forgotten.unwrap_or_default());
+                let indexes = self.indexes_since(ChangeTime::at(last_ms));
+                TableContents { records, indexes, digest: Some(self.digest(after)) }
+            }
+        };
+        msgpack::encode(&contents).expect("maps of text and numbers can always be encoded").into()
     }
 
-    /// Decodes the result of [`Self::encode_without`], and takes the omitted deletions from `local`. Returns
-    /// `None` if `local` has other deletions in that period.
-    pub fn decode_with<L: RecordDefinition>(
-        bytes: &[u8],
-        local: &RecordTable<L>,
-    ) -> Result<Option<Self>, msgpack::DecodeError> {
-        let TableContents { records, indexes, omitted } = msgpack::decode(bytes)?;
-        let mut table = Self::from_rows(records, indexes);
-        let Some(omitted) = omitted else { return Ok(Some(table)) };
-        if local.digest_of(&omitted) != omitted.digest {
-            return Ok(None);
-        }
-        for (key, time) in local.deletions().filter(|(_, time)| omitted.contains(**time)) {
-            table.deletions.insert(key.clone(), *time);
-        }
-        Ok(Some(table))
-    }
-
-    fn from_rows(records: Vec<StoredRecord>, indexes: TableIndexes) -> Self {
+    /// Decodes the result of [`Self::encode_changes`]. With a digest, the table only has the changes.
+    pub fn decode(bytes: &[u8]) -> Result<(Self, Option<TableDigest>), msgpack::DecodeError> {
+        let TableContents { records, indexes, digest } = msgpack::decode(bytes)?;
         let mut table = Self::default();
         records.into_iter().for_each(|row| table.restore(row));
         table.restore_indexes(indexes);
-        table
+        Ok((table, digest))
     }
 
-    /// Returns the digest of this table's deletions in a period.
-    fn digest_of(&self, period: &OmittedDeletions) -> u64 {
-        let deletions = self.deletions().filter(|(_, time)| period.contains(**time));
-        hash(deletions.flat_map(|(key, time)| {
+    /// Returns whether this table equals the table that has the digest.
+    pub fn has_digest(&self, digest: TableDigest) -> bool {
+        self.digest(digest.deletions_after) == digest
+    }
+
+    fn digest(&self, deletions_after: ChangeTime) -> TableDigest {
+        let deletions = self.deletions().filter(|(_, time)| **time > deletions_after);
+        let deletions = hash(deletions.flat_map(|(key, time)| {
             let names = key.kind.bytes().chain([0]).chain(key.name.bytes()).chain([0]);
             names.chain(time.ms().to_le_bytes())
-        }))
+        }));
+        TableDigest { records: self.hash_sum, deletions_after, deletions }
     }
 
     pub fn restore(&mut self, row: StoredRecord) {

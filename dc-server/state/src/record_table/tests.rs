@@ -179,7 +179,7 @@ proptest! {
         }
         read.restore_indexes(table.indexes());
         prop_assert_eq!(&read, table);
-        prop_assert_eq!(&ConfigEntryTable::decode(&table.encode()).unwrap(), table);
+        prop_assert_eq!(&ConfigEntryTable::decode(&table.encode()).unwrap().0, table);
     }
 }
 
@@ -253,28 +253,50 @@ fn with_deletions(times: impl Iterator<Item = u64>) -> ConfigEntryTable {
     table
 }
 
-#[test]
-fn known_deletions_are_not_transferred_again() {
-    let end = 1_000 + DELETIONS_MAX as u64;
-    let local = with_deletions(1_000..end);
-    // The primary has three further deletions, and has forgotten the first three.
-    let mut primary = with_deletions(1_000..end + 3);
-    set(&mut primary, 2, &definition("service-resolver", "web", 0));
-
-    let bytes = primary.encode_without(local.deletion_period());
-    assert!(bytes.len() < 1024, "{}", bytes.len());
-    let whole = ConfigEntryTable::decode(&primary.encode()).unwrap();
-    assert_eq!(ConfigEntryTable::decode_with(&bytes, &local).unwrap(), Some(whole));
+/// Applies the response to a request for the changes after `index`. Returns its length, and whether the digests match.
+fn update(local: &ConfigEntryTable, primary: &ConfigEntryTable, index: u64) -> (usize, bool) {
+    let bytes = primary.encode_changes(Some(local.known(index)));
+    let (received, digest) = ConfigEntryTable::decode(&bytes).unwrap();
+    let mut changes = RecordChanges::default();
+    for record in received.all() {
+        changes.set(record);
+    }
+    for (key, time) in received.deletions() {
+        changes.delete(key.kind.clone(), key.name.clone(), *time);
+    }
+    let mut updated = local.clone();
+    updated.replicate(index, &changes, &mut Vec::new());
+    (bytes.len(), updated.has_digest(digest.unwrap()))
 }
 
 #[test]
-fn a_difference_among_the_omitted_deletions_is_noticed() {
+fn known_records_and_deletions_are_not_transferred_again() {
+    let end = 1_000 + DELETIONS_MAX as u64;
+    let mut local = with_deletions(1_000..end);
+    // The primary has three further deletions, and has forgotten the first three.
+    let mut primary = with_deletions(1_000..end + 3);
+    for number in 0..100 {
+        let entry = definition("service-resolver", &format!("known-{number}"), 0);
+        set(&mut local, 2, &entry);
+        set(&mut primary, 2, &entry);
+    }
+    set(&mut primary, 3, &definition("service-resolver", "web", 0));
+
+    let (len, is_equal) = update(&local, &primary, 2);
+    assert!(is_equal && len < 1024, "{len}");
+}
+
+#[test]
+fn a_difference_that_is_not_transferred_is_noticed() {
     let complete = with_deletions(10..20);
     let with_gap = with_deletions((10..20).filter(|time| *time != 15));
-    for (primary, local) in [(&complete, &with_gap), (&with_gap, &complete)] {
-        let bytes = primary.encode_without(local.deletion_period());
-        assert_eq!(ConfigEntryTable::decode_with(&bytes, local).unwrap(), None);
+    let mut with_record = complete.clone();
+    set(&mut with_record, 2, &definition("service-resolver", "web", 0));
+    for other in [&with_gap, &with_record] {
+        assert!(!update(other, &complete, 2).1);
+        assert!(!update(&complete, other, 2).1);
     }
+    assert!(!update(&complete, &with_deletions(10..19), 2).1);
 }
 
 #[test]

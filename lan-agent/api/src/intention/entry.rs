@@ -63,6 +63,10 @@ impl ServiceIntentions {
         })
     }
 
+    pub fn source_names(&self) -> Vec<Text> {
+        self.sources.iter().map(|source| source.name.clone()).collect()
+    }
+
     /// Returns the intentions, with the indexes of the entry.
     pub fn intentions(
         &self,

@@ -43,6 +43,19 @@ pub struct AclRead {
     pub expanded: bool,
 }
 
+impl AclRead {
+    /// Returns the ID of a policy or a role that all listed records must link to.
+    pub fn linked_id(&self) -> Option<&Text> {
+        let AclSelect::All(AclFilter { policy, role, .. }) = &self.select else { return None };
+        let ids: &[&Text] = match self.kind {
+            AclKind::Token => &[policy, role],
+            AclKind::Role => &[policy],
+            AclKind::Policy | AclKind::AuthMethod | AclKind::BindingRule => &[],
+        };
+        ids.iter().copied().find(|id| !id.is_empty())
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AclSelect {

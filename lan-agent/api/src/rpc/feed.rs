@@ -1,4 +1,4 @@
-//! Requests of servers that mirror another datacenter: the changes since their last request.
+//! Requests of servers that mirror or replicate another datacenter: the changes since their last request.
 
 use serde::{Deserialize, Serialize};
 
@@ -48,4 +48,13 @@ pub struct FeedPage {
     /// The last node of the previous page.
     #[serde(rename = "a")]
     pub after: Text,
+}
+
+/// What a secondary datacenter has of a replicated table, so that the primary only sends the later changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownRecords {
+    /// The index of the primary's table when both tables were last identical.
+    pub index: u64,
+    /// The times of the earliest and the latest remembered deletion, in milliseconds since 1970; 0 if there is none.
+    pub deletions_ms: (u64, u64),
 }

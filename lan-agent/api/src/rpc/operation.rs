@@ -477,7 +477,7 @@ fn access_if(is_read_only: bool) -> Access {
 impl Operation {
     /// Returns all configuration entries and the deleted ones, for servers.
     pub const CONFIG_REPLICATE: Self =
-        Self::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: true });
+        Self::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: true, known: None });
 
     pub fn is_read_only(&self) -> bool {
         self.effect() == Read

@@ -38,10 +38,15 @@ async fn entries_are_read_by_kind_and_name() {
             kind: Some(kind.into()),
             name: name.map(Into::into),
             replicate: false,
+            known: None,
         })
     };
-    let everything =
-        Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false });
+    let everything = Operation::Read(RecordRead::ConfigRead {
+        kind: None,
+        name: None,
+        replicate: false,
+        known: None,
+    });
     for (path, operation) in [
         ("", everything),
         ("service-resolver", read("service-resolver", None)),

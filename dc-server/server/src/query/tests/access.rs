@@ -218,6 +218,7 @@ fn other_lists_are_filtered_too() {
         kind: Some("service-defaults".into()),
         name: None,
         replicate: false,
+        known: None,
     });
     let entries = answer(&view, &entries, &token("service:web"));
     assert!(body(&entries).contains("web") && !body(&entries).contains("db"));
@@ -230,7 +231,12 @@ fn the_list_of_all_config_entries_only_has_the_visible_ones() {
     let view = StateView::default();
     let definition = ConfigEntryDefinition::parse(r#"{"Kind":"service-defaults","Name":"web"}"#);
     write(&view, &WriteOp::ConfigSet { definition: definition.unwrap(), cas: None });
-    let all = Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false });
+    let all = Operation::Read(RecordRead::ConfigRead {
+        kind: None,
+        name: None,
+        replicate: false,
+        known: None,
+    });
     let read = |accessor, permissions| {
         engine().answer(&view.load(), &all, &authorizer(accessor, permissions))
     };

@@ -48,6 +48,7 @@ fn read(kind: Option<&str>, name: Option<&str>) -> Operation {
         kind: kind.map(Into::into),
         name: name.map(Into::into),
         replicate: false,
+        known: None,
     })
 }
 

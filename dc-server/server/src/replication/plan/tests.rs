@@ -84,7 +84,12 @@ fn delete(name: &str) -> WriteOp {
 
 /// Returns all entries as clients see them.
 fn client_view(state: &ReplicatedState) -> String {
-    let list = Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false });
+    let list = Operation::Read(RecordRead::ConfigRead {
+        kind: None,
+        name: None,
+        replicate: false,
+        known: None,
+    });
     String::from_utf8(answer(state, &list).to_vec()).unwrap()
 }
 

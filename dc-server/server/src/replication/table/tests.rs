@@ -37,13 +37,20 @@ fn delete(state: &mut ReplicatedState, time: u64, id: &str) {
     apply(state, Some(time), &WriteOp::AclDelete { keys });
 }
 
-/// Runs one round of replication. Returns the numbers of changes that were restored and copied.
-fn sync(primary: &mut ReplicatedState, secondary: &mut ReplicatedState) -> (usize, usize) {
+fn request(
+    primary: &ReplicatedState,
+    secondary: &ReplicatedState,
+    read: &Operation,
+) -> Result<SyncPlan, InvalidResponse> {
     let answers = QueryEngine::new("dc1".parse().unwrap());
     let state = primary.clone().into();
-    let authorizer = Authorizer::unrestricted();
-    let Answer { body, .. } = answers.answer(&state, &ACL.read(), &authorizer).unwrap();
-    let SyncPlan { pull, push } = ACL.compare(secondary, TableOrigin::Copy, &body).unwrap().plan;
+    let Answer { body, .. } = answers.answer(&state, read, &Authorizer::unrestricted()).unwrap();
+    Ok(ACL.compare(secondary, TableOrigin::Copy, &body)?.plan)
+}
+
+/// Runs one round of replication. Returns the numbers of changes that were restored and copied.
+fn sync(primary: &mut ReplicatedState, secondary: &mut ReplicatedState) -> (usize, usize) {
+    let SyncPlan { pull, push } = request(primary, secondary, &ACL.read()).unwrap();
     for changes in push.iter() {
         let operation = ACL.recover("dc2".parse().unwrap(), changes);
         apply(primary, None, &WriteOp::from_operation(&operation).unwrap().unwrap());
@@ -154,5 +161,35 @@ proptest! {
         sync(&mut primary, &mut secondary);
         prop_assert_eq!(tokens(&primary), tokens(&secondary));
         prop_assert_eq!(sync(&mut primary, &mut secondary), (0, 0));
+    }
+
+    /// The changes lead to the same plan as the whole table. They are only rejected after the primary has lost some.
+    #[test]
+    fn changes_are_as_good_as_the_whole_table(events in events()) {
+        let ids = ["a", "b", "c", "d"];
+        let mut primary = ReplicatedState::default();
+        let mut secondary = ReplicatedState::default();
+        set(&mut primary, 1_000, "first", "");
+        sync(&mut primary, &mut secondary);
+        let old_disk = primary.clone();
+        let mut table_index = primary.acl().global().index();
+        let mut has_lost_changes = false;
+        for (time, event) in (2_000..).zip(events) {
+            match event {
+                Event::Set(id) => set(&mut primary, time, ids[id], &time.to_string()),
+                Event::Delete(id) => delete(&mut primary, time, ids[id]),
+                Event::Rebuild => (primary, has_lost_changes) = (old_disk.clone(), true),
+                Event::Sync => {
+                    let whole = request(&primary, &secondary, &ACL.read()).unwrap();
+                    match request(&primary, &secondary, &ACL.read_changes(&secondary, table_index)) {
+                        Ok(plan) => prop_assert_eq!(plan, whole),
+                        Err(error) => prop_assert!(has_lost_changes, "{}", error),
+                    }
+                    table_index = primary.acl().global().index();
+                    sync(&mut primary, &mut secondary);
+                    has_lost_changes = false;
+                }
+            }
+        }
     }
 }

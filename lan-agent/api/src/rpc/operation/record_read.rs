@@ -13,6 +13,7 @@ use crate::{
     catalog::Text,
     rpc::{
         coordinate::CoordinateRead,
+        feed::KnownRecords,
         mesh::MeshRead,
         requirement::{
             Requirement::{Filtered, Records, Server},
@@ -69,6 +70,9 @@ operations! {
         /// Return all entries and the deleted ones, for their replication by servers.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         replicate: bool,
+        /// With `replicate`: `None` for the whole table.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        known: Option<KnownRecords>,
     } =>
         effect: Read, place: Leader, priority: if *replicate { Internal } else { Normal },
         needs: if *replicate { Server } else { config_read(kind.as_deref(), name.as_deref()) };
@@ -98,10 +102,9 @@ operations! {
 
     /// Returns all global records and the deleted ones. Used only by servers that replicate them.
     57 AclReplicate {
-        /// The caller knows the deletions between these two times, in milliseconds since 1970, so the
-        /// answer may omit them.
+        /// `None` for the whole table.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        known_deletions: Option<(u64, u64)>,
+        known: Option<KnownRecords>,
     } =>
         effect: Read, place: Leader, priority: Internal, needs: Server;
 

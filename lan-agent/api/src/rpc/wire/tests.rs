@@ -108,7 +108,7 @@ fn acl_operations() -> Vec<Operation> {
         Operation::AclLogout,
         Operation::AclAgentToken { node: "n1".into() },
         Operation::AclResolve,
-        Operation::Read(RecordRead::AclReplicate { known_deletions: None }),
+        Operation::Read(RecordRead::AclReplicate { known: None }),
         Operation::Write(RecordWrite::AclRecover { from, changes, for_logins: false }),
         Operation::AclReplicationStatus,
     ]
@@ -508,6 +508,7 @@ fn config_operations() -> impl Strategy<Value = Operation> {
                 kind: kind.map(Into::into),
                 name: name.map(Into::into),
                 replicate: false,
+                known: None,
             })
         }),
     ]

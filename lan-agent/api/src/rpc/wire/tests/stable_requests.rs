@@ -342,8 +342,14 @@ fn config_entry_encoding_is_stable() {
         kind: Some(kind()),
         name: Some("global".into()),
         replicate: false,
+        known: None,
     });
-    let all = Operation::Read(RecordRead::ConfigRead { kind: None, name: None, replicate: false });
+    let all = Operation::Read(RecordRead::ConfigRead {
+        kind: None,
+        name: None,
+        replicate: false,
+        known: None,
+    });
     let recover = Operation::Write(RecordWrite::ConfigRecover {
         from: "dc2".parse().unwrap(),
         changes: "c".into(),

@@ -32,9 +32,10 @@ use tokio_util::sync::CancellationToken;
 use topology::Datacenter;
 
 use self::{
+    lister::Lister,
     lookups::LookupObserver,
     prober::{PlacedProbe, Prober},
-    records::{LIST_DELAY, Listing},
+    records::LIST_DELAY,
     steps::ApplicationDrill,
     summary::{ApplicationHistory, ProbeHistory},
 };
@@ -56,12 +57,12 @@ struct Probes<'a> {
     /// As it was before the first fault.
     layout: ApplicationLayout,
     probers: Vec<Arc<Prober>>,
-    /// For each prober, the listings during faults.
-    listings: Vec<Vec<Listing>>,
     tasks: JoinSet<()>,
     stop: CancellationToken,
     lookups: LookupObserver,
     notes: Vec<String>,
+    /// Whether the warm-up has said that it waits for containers that have just started.
+    has_announced_wait: bool,
 }
 
 /// Runs a drill, and clears its faults however it ends. `random` selects the numbers of the records.
@@ -107,7 +108,7 @@ impl<T: ApplicationTarget> Runner<'_, T, Probes<'_>> {
         self.history.lookups = self.clients.lookups.stop().await;
         self.stop_observing().await;
 
-        let Probes { drill, probers, listings, mut notes, .. } = self.clients;
+        let Probes { drill, probers, mut notes, .. } = self.clients;
         notes.extend(self.target.finished_jobs().iter().map(|name| {
             format!(
                 "{name} has exited with code 0, so the drill took it for a job that has finished."
@@ -117,11 +118,11 @@ impl<T: ApplicationTarget> Runner<'_, T, Probes<'_>> {
             self.terminal.report("listing the records");
             sleep(LIST_DELAY).await;
         }
-        let probes = probers.iter().zip(listings).map(async |(prober, during)| ProbeHistory {
+        let probes = probers.iter().map(async |prober| ProbeHistory {
             probe: prober.probe.clone(),
             definition: prober.definition.clone(),
             attempts: prober.attempts_since(self.history.measured_from),
-            during,
+            during: prober.lister.as_ref().map(Lister::take_surviving).unwrap_or_default(),
             last: match &prober.lister {
                 Some(lister) => lister.list_last().await,
                 None => Vec::new(),
@@ -149,11 +150,11 @@ impl<'a> Probes<'a> {
         Self {
             drill,
             probers: drill.probes.iter().map(prober).collect(),
-            listings: vec![Vec::new(); drill.probes.len()],
             tasks: JoinSet::new(),
             stop: CancellationToken::new(),
             lookups: LookupObserver::default(),
             notes: layout.notes.iter().cloned().chain(left_out).collect(),
+            has_announced_wait: false,
             layout,
         }
     }
@@ -179,7 +180,7 @@ impl DrillClients for Probes<'_> {
         unreachable!("expectations that need the built-in clients have been left out")
     }
 
-    /// The probes must stay calm after the containers are back, because traffic only returns then.
+    /// The probes must keep working for their calm time after the containers are back, because traffic only returns then.
     async fn check_recovered(
         &self,
         settled_at: Duration,

@@ -44,14 +44,11 @@ use crate::processes::{
     LocalFederation,
     config::{self, NodeCredentials, NodeTlsFiles},
     containers::ComposeProject,
-    credentials::{
-        CertificateIssuer, create_proxy_dirs, new_gossip_key, replace_file, write_config,
-    },
+    credentials::{CertificateIssuer, new_gossip_key, replace_file, write_config, write_services},
     error::ProcessesError,
     layout::{FederationLayout, NodeLayout, WAN_PORT},
     proxies::ProxyRole,
     run_dir::RunDir,
-    services,
 };
 
 /// Paths in the containers.
@@ -152,10 +149,7 @@ pub fn render(settings: &RenderSettings) -> Result<RenderedPlan, RenderError> {
         config["bind"] = json!(format!("0.0.0.0:{WAN_PORT}"));
         write_config(&gateway.dir, &config)?;
     }
-    for instance in &layout.instances {
-        write_config(&instance.dir, &services::render(instance))?;
-    }
-    create_proxy_dirs(&layout)?;
+    write_services(&layout)?;
 
     image.write(dir)?;
     if let Some(text) = plan_text {
@@ -203,9 +197,7 @@ pub fn create_layout(
 }
 
 fn configuration(node: &NodeLayout, layout: &FederationLayout, gossip_key: &str) -> Value {
-    let inside = |name: &str| Path::new(CONFIG).join(name);
-    let ca = Path::new(AUTHORITY).join("ca.pem");
-    let tls = NodeTlsFiles { ca, cert: inside("cert.pem"), key: inside("key.pem") };
+    let tls = NodeTlsFiles::in_dir(Path::new(CONFIG), Path::new(AUTHORITY).join("ca.pem"));
     let credentials = NodeCredentials { gossip_key: gossip_key.to_owned(), tls: Some(tls) };
     let mut config = config::render(node, layout, &credentials);
     config["bind_addr"] = json!("0.0.0.0");
@@ -228,23 +220,20 @@ pub async fn start(
 ) -> Result<LocalFederation, RenderError> {
     let run = RunDir::create(None, &std::env::temp_dir(), now)?;
     let dir = run.path().join("compose");
-    let subnet = Subnet::temporary(number);
-    let planned_links = plan.links.clone();
-    let audience = Audience::Drill;
     let settings = RenderSettings {
         plan,
         plan_text: None,
         dir: dir.clone(),
         binary,
         base: None,
-        subnet,
-        audience,
+        subnet: Subnet::temporary(number),
+        audience: Audience::Drill,
         now,
     };
     let RenderedPlan { layout, issuer } = render(&settings)?;
     let name = run.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
     let project = ComposeProject::create(&name, &layout, &dir).await?;
-    Ok(LocalFederation::start_in_containers(layout, issuer, project, planned_links, run)?)
+    Ok(LocalFederation::start_in_containers(layout, issuer, project, run)?)
 }
 
 #[cfg(test)]

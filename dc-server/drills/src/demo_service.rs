@@ -69,10 +69,8 @@ pub async fn bind(
     faults: Option<ServiceFaults>,
 ) -> io::Result<(SocketAddr, impl Future<Output = ()> + Send)> {
     let listener = TcpListener::bind(addr).await?;
-    Ok((
-        listener.local_addr()?,
-        serve(listener, Arc::new(DemoService { identity, faults: faults.map(Mutex::new) })),
-    ))
+    let service = Arc::new(DemoService { identity, faults: faults.map(Mutex::new) });
+    Ok((listener.local_addr()?, serve(listener, service)))
 }
 
 async fn serve(listener: TcpListener, service: Arc<DemoService>) {
@@ -121,6 +119,7 @@ impl DemoService {
         else {
             return answer(&self.identity, &head.method, path);
         };
+        let target = head.uri.path_and_query().map_or(path, |target| target.as_str());
         let (status, body) = if path == FAULTS_PATH {
             let body = Limited::new(body, CHANGE_LEN_MAX).collect().await.map(|it| it.to_bytes());
             match serde_json::from_slice(&body.unwrap_or_default()) {
@@ -130,14 +129,9 @@ impl DemoService {
                 }
                 Err(error) => (StatusCode::BAD_REQUEST, error.to_string()),
             }
-        } else if faults
-            .lock()
-            .fails(head.uri.path_and_query().map_or(path, |it| it.as_str()), Instant::now())
-        {
-            (
-                StatusCode::INTERNAL_SERVER_ERROR,
-                serde_json::json!({ "Datacenter": self.identity.datacenter }).to_string(),
-            )
+        } else if faults.lock().fails(target, Instant::now()) {
+            let body = serde_json::json!({ "Datacenter": self.identity.datacenter });
+            (StatusCode::INTERNAL_SERVER_ERROR, body.to_string())
         } else {
             return answer(&self.identity, &head.method, path);
         };

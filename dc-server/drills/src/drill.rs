@@ -22,7 +22,6 @@ pub mod linearizable;
 pub mod live_status;
 pub(crate) mod log_filler;
 pub mod machine_load;
-pub mod observe;
 pub mod order_search;
 pub mod random;
 pub mod script;

@@ -5,17 +5,14 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use answers::{
-    access::PermissionCheck,
-    agent::{AgentConfig, AgentSelf},
-};
+use answers::{access::PermissionCheck, agent::AgentSelf};
 use api::drill::{KEY_PREFIX, TEST_SERVICE};
 use bytes::Bytes;
 use hyper::Method;
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::interval;
-use topology::{Datacenter, NodeRole};
+use topology::Datacenter;
 
 use crate::{
     drill::{
@@ -50,11 +47,8 @@ pub async fn discover(
 ) -> Result<DrillTargets, DrillError> {
     let mut agents = Vec::new();
     for at in addresses {
-        let AgentConfig { datacenter: dc, node_name, server, .. } =
-            get_json::<AgentSelf>(http, *at, "/v1/agent/self").await?.config;
-        let role = if server { NodeRole::Server } else { NodeRole::Client };
-        let label = format!("{node_name}.{dc}");
-        agents.push(Arc::new(AgentEndpoint { dc, label, role, http: *at, dns: None }));
+        let AgentSelf { config, .. } = get_json(http, *at, "/v1/agent/self").await?;
+        agents.push(Arc::new(AgentEndpoint::of(&config, *at)));
     }
     agents.sort_by(|a, b| (&a.dc, &a.label).cmp(&(&b.dc, &b.label)));
     let Some(first) = agents.first().cloned() else { return Ok(DrillTargets::default()) };
@@ -95,12 +89,12 @@ async fn resolvable_services(
     Ok(found)
 }
 
-async fn get_json<T: for<'a> Deserialize<'a>>(
+async fn get_json<T: DeserializeOwned>(
     http: &HttpClient,
     at: SocketAddr,
     path: &str,
 ) -> Result<T, DrillError> {
-    let answer = http.get(at, path, ANSWER_TIMEOUT).await.map_err(|error| error.to_string());
+    let answer = http.get(at, path, ANSWER_TIMEOUT).await.map_err(String::from);
     let read = answer.and_then(HttpAnswer::ok).and_then(|answer| {
         serde_json::from_slice(&answer.body)
             .map_err(|error| format!("invalid response to {path}: {error}"))
@@ -126,9 +120,8 @@ async fn require_permissions(http: &HttpClient, agent: &AgentEndpoint) -> Result
         |(resource, name)| json!({ "Resource": resource, "Segment": name, "Access": "write" }),
     );
     let body = Bytes::from(json!(questions).to_string());
-    let answer = http
-        .send(agent.http, Method::POST, "/v1/internal/acl/authorize", body, ANSWER_TIMEOUT)
-        .await;
+    let path = "/v1/internal/acl/authorize";
+    let answer = http.send(agent.http, Method::POST, path, body, ANSWER_TIMEOUT).await;
 
     // Without an answer, the report of the drill shows the requests that were denied.
     let checks: Vec<PermissionCheck> = answer.ok().and_then(|it| it.json()).unwrap_or_default();
@@ -136,10 +129,9 @@ async fn require_permissions(http: &HttpClient, agent: &AgentEndpoint) -> Result
     let denied =
         Vec::from_iter(denied.map(|it| format!("{}:write on {:?}", it.resource, it.segment)));
     if denied.is_empty() {
-        Ok(())
-    } else {
-        Err(DrillError::Denied { agent: agent.label.clone(), permissions: denied.join(", ") })
+        return Ok(());
     }
+    Err(DrillError::Denied { agent: agent.label.clone(), permissions: denied.join(", ") })
 }
 
 /// Runs the clients until `end` and returns what they saw. [`remove_test_data`] removes what they
@@ -152,9 +144,8 @@ pub async fn observe(
 ) -> DrillHistory {
     let live = Arc::new(LiveStatus::new(&targets.datacenters()));
     let mut workload = DrillWorkload::start(http, targets, live, RATE, progress);
-    let agents =
-        Vec::from_iter(targets.agents.iter().map(|endpoint| Agent::direct(http, endpoint)));
-    let mut observer = HealthObserver::start(&agents, workload.start);
+    let start = workload.context.start;
+    let mut observer = HealthObserver::start(&Agent::all_direct(http, &targets.agents), start);
     let mut tick = interval(PROGRESS_INTERVAL);
     tokio::pin!(end);
     loop {
@@ -162,12 +153,12 @@ pub async fn observe(
             biased;
             () = &mut end => break,
             _ = tick.tick() => {
-                let at = workload.start.elapsed().as_secs_f64();
-                progress.live(&format!("{at:>6.1} s  {}", workload.live));
+                let at = start.elapsed().as_secs_f64();
+                progress.live(&format!("{at:>6.1} s  {}", workload.context.live));
             }
         }
     }
-    let ended = workload.start.elapsed();
+    let ended = start.elapsed();
     progress.step(&format!("{:>6.1} s  stopping the clients", ended.as_secs_f64()));
     let observations = observer.stop().await;
     let mut history = DrillHistory {
@@ -189,7 +180,7 @@ async fn require_unused(
     let Some(via) = targets.agents_serving(dc).first().cloned() else { return Ok(()) };
     let path = format!("/v1/kv/{KEY_PREFIX}?keys&dc={dc}");
     let answer = http.get(via.http, &path, ANSWER_TIMEOUT).await;
-    match answer.map_err(|error| error.to_string()) {
+    match answer.map_err(String::from) {
         Ok(answer) if answer.status.as_u16() == 404 => Ok(()),
         Ok(answer) if answer.status.is_success() => Err(DrillError::KeysInUse { dc: dc.clone() }),
         Ok(answer) => Err(DrillError::ExternalAgent { at: via.http, reason: answer.text() }),
@@ -204,9 +195,8 @@ pub async fn remove_test_data(http: &HttpClient, targets: &DrillTargets) -> Vec<
         let mut removed = false;
         for via in targets.agents_serving(&dc) {
             let path = format!("/v1/kv/{KEY_PREFIX}?recurse&dc={dc}");
-            let method = Method::DELETE;
-            let body = Bytes::new();
-            let answer = http.send(via.http, method, &path, body, ANSWER_TIMEOUT).await;
+            let answer =
+                http.send(via.http, Method::DELETE, &path, Bytes::new(), ANSWER_TIMEOUT).await;
             removed = answer.is_ok_and(|answer| answer.status.is_success());
             if removed {
                 break;
@@ -230,7 +220,7 @@ async fn deregister(http: &HttpClient, agent: &AgentEndpoint) -> Result<(), Dril
     for id in services.into_keys().filter(|id| id.starts_with(TEST_SERVICE)) {
         let path = format!("/v1/agent/service/deregister/{id}");
         let answer = http.put(agent.http, &path, "", ANSWER_TIMEOUT).await;
-        let answer = answer.map_err(|error| error.to_string()).and_then(HttpAnswer::ok);
+        let answer = answer.map_err(String::from).and_then(HttpAnswer::ok);
         answer.map_err(|reason| DrillError::ExternalAgent { at: agent.http, reason })?;
     }
     Ok(())

@@ -26,7 +26,6 @@ use crate::{
         script::DrillScript,
         workload::DrillWorkload,
     },
-    http_client::HttpClient,
     processes::LocalFederation,
     runner::{RunContext, Runner, terminal::Terminal},
     target::federation::TestFederation,
@@ -47,21 +46,22 @@ pub async fn run(
     context: &RunContext<'_>,
 ) -> Result<DrillHistory, DrillError> {
     let progress = context.progress;
-    let http = HttpClient::new();
+    let http = federation.http.clone();
     let started = Instant::now();
     context.load.add_containers(federation.container_ids());
-    federation.wait_until_ready(&http, progress, READY_TIMEOUT).await?;
+    federation.wait_until_ready(progress, READY_TIMEOUT).await?;
     progress.step(&format!("ready after {:.1} s", started.elapsed().as_secs_f64()));
 
-    let layout = federation.layout().clone();
+    let layout = federation.layout.clone();
     let targets = inventory::targets(&layout);
-    let config_entries = TestConfigEntries::write(&http, &targets, layout.primary.as_ref()).await?;
-    log_filler::fill(&http, &targets, layout.snapshot_threshold.unwrap_or(0)).await;
+    let config_entries =
+        TestConfigEntries::write(&http, &targets, layout.plan.primary.as_ref()).await?;
+    log_filler::fill(&http, &targets, layout.plan.snapshot_threshold.unwrap_or(0)).await;
     let live = Arc::new(LiveStatus::new(&targets.datacenters()));
-    let mut target = TestFederation::open(federation, &http, &targets, live.clone()).await?;
+    let mut target = TestFederation::open(federation, &targets, live.clone()).await?;
 
     let workload = DrillWorkload::start(&http, &targets, live, warm_up::RATES[0], progress);
-    let terminal = Terminal::new(progress, workload.start);
+    let terminal = Terminal::new(progress, workload.context.start);
     let clients = BuiltInClients { http, layout, targets, config_entries, workload };
     let mut runner = Runner::new(script, &mut target, clients, &terminal, context);
     runner.history.datacenters = runner.clients.targets.datacenters();
@@ -80,20 +80,20 @@ impl FederationRunner<'_, '_> {
         self.context.progress.step(&format!("checking {requests} requests"));
 
         let BuiltInClients { http, targets, config_entries, .. } = &self.clients;
-        let processes =
-            final_state::check_processes(http, targets, self.target.nodes, baseline).await;
-        let final_state = FinalState {
-            missing_config_entries: Some(config_entries.missing(http).await),
-            unfollowed_primary: config_entries.unfollowed(http, targets).await,
-            ..final_state::collect(http, targets).await
-        };
+        let processes = final_state::check_processes(targets, self.target.nodes, baseline).await;
+        let missing_config_entries = Some(config_entries.missing().await);
+        let unfollowed_primary = config_entries.unfollowed().await;
+        let stored = final_state::collect(http, targets).await;
         self.inspect().await?;
         let crashed = self.events.iter().map(|(_, event)| event.to_string()).collect();
+        let processes = Some(ProcessFindings { crashed, ..processes });
         Ok(DrillHistory {
             instances: self.clients.targets.instances.into_values().collect(),
             final_state: FinalState {
-                processes: Some(ProcessFindings { crashed, ..processes }),
-                ..final_state
+                missing_config_entries,
+                unfollowed_primary,
+                processes,
+                ..stored
             },
             load: self.context.load.since(self.terminal.start),
             ..self.history

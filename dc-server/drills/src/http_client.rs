@@ -5,7 +5,6 @@
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    fmt,
     net::SocketAddr,
     sync::Arc,
     time::Duration,
@@ -22,10 +21,12 @@ use tokio::time::{Instant, timeout};
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// Clones share their connections.
-#[derive(Clone)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("HttpClient {{ .. }}")]
 pub struct HttpClient {
     pools: Arc<Mutex<BTreeMap<SocketAddr, ConnectionPool>>>,
-    reuses_connections: bool,
+    /// Whether each request opens a connection of its own.
+    never_reuses: bool,
 }
 
 /// The connections to one address. There are as many as there were concurrent requests.
@@ -58,6 +59,12 @@ pub enum HttpError {
     Deadline { to: SocketAddr, within: Duration },
 }
 
+impl From<HttpError> for String {
+    fn from(error: HttpError) -> Self {
+        error.to_string()
+    }
+}
+
 impl HttpAnswer {
     /// Returns the value of a header that is a number.
     pub fn number(&self, header: &str) -> Option<u64> {
@@ -86,22 +93,19 @@ impl HttpAnswer {
 
 /// Returns why a request failed; nothing if its status is 2xx.
 pub fn ensure_success(answer: Result<HttpAnswer, HttpError>) -> Result<(), String> {
-    match answer {
-        Ok(answer) if answer.status.is_success() => Ok(()),
-        Ok(answer) => Err(answer.text()),
-        Err(error) => Err(error.to_string()),
-    }
+    let answer = answer?;
+    if answer.status.is_success() { Ok(()) } else { Err(answer.text()) }
 }
 
 impl HttpClient {
     /// Creates a client that uses plain HTTP without a token.
     pub fn new() -> Self {
-        Self { pools: Arc::default(), reuses_connections: true }
+        Self::default()
     }
 
     /// Creates a client that opens a connection for each request.
     pub fn without_reuse() -> Self {
-        Self { reuses_connections: false, ..Self::new() }
+        Self { never_reuses: true, ..Self::new() }
     }
 
     /// Sends the requests for an address with the settings of a connection: its URL, its token and its certificates.
@@ -137,8 +141,7 @@ impl HttpClient {
         body: Bytes,
         within: Duration,
     ) -> Result<HttpAnswer, HttpError> {
-        let mut connection =
-            self.take_connection(to).map_err(|reason| HttpError::Connect { to, reason })?;
+        let mut connection = self.take_connection(to)?;
 
         // The connection's own timeouts are longer, so that this one tells a deadline from a lost connection.
         let exchange = async {
@@ -150,7 +153,7 @@ impl HttpClient {
         let response = timeout(within, exchange).await;
         let response = response.unwrap_or(Err(HttpError::Deadline { to, within }))?;
 
-        if self.reuses_connections
+        if !self.never_reuses
             && let Some(pool) = self.pools.lock().get_mut(&to)
         {
             pool.idle.push((Instant::now(), connection));
@@ -158,7 +161,7 @@ impl HttpClient {
         Ok(HttpAnswer { status: response.status, headers: response.headers, body: response.body })
     }
 
-    fn take_connection(&self, to: SocketAddr) -> Result<AgentConnection, String> {
+    fn take_connection(&self, to: SocketAddr) -> Result<AgentConnection, HttpError> {
         let mut pools = self.pools.lock();
         let pool = match pools.entry(to) {
             Entry::Occupied(pool) => pool.into_mut(),
@@ -172,26 +175,11 @@ impl HttpClient {
 }
 
 /// Ignores the environment, whose settings are meant for the user's own agents.
-fn plain_connection(to: SocketAddr) -> Result<AgentConnection, String> {
+fn plain_connection(to: SocketAddr) -> Result<AgentConnection, HttpError> {
     let address = to.to_string();
     let setting = |flag: &str, _: &str| (flag == "http-addr").then_some(address.as_str());
-    AgentConnection::new(ConnectionConfig {
-        setting: &setting,
-        token: None,
-        token_file: None,
-        query: Vec::new(),
-    })
-    .map_err(|error| error.to_string())
-}
-
-impl fmt::Debug for HttpClient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("HttpClient").finish_non_exhaustive()
-    }
-}
-
-impl Default for HttpClient {
-    fn default() -> Self {
-        Self::new()
-    }
+    let config =
+        ConnectionConfig { setting: &setting, token: None, token_file: None, query: Vec::new() };
+    AgentConnection::new(config)
+        .map_err(|error| HttpError::Connect { to, reason: error.to_string() })
 }

@@ -20,10 +20,12 @@ pub mod federation_drill;
 pub mod http_client;
 pub mod load_monitor;
 pub mod map;
+mod poll;
 pub mod processes;
 pub mod report;
 pub mod runner;
 pub mod target;
+pub mod wording;
 
 /// The version of the program, which all crates share.
 const VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -13,6 +13,8 @@ use topology::{
     plan::{PlannedDatacenter, TopologyPlan},
 };
 
+use crate::wording::{counted, join};
+
 /// Number of services that are listed per datacenter; the others are only counted.
 const SERVICES_SHOWN: usize = 6;
 
@@ -32,18 +34,15 @@ impl MapLink<'_> {
 
 /// Returns the links between all datacenters in the order of the plan.
 fn links(plan: &TopologyPlan) -> Vec<MapLink<'_>> {
-    let names: Vec<&Datacenter> =
-        plan.datacenters.iter().map(|datacenter| &datacenter.name).collect();
-    let pairs = names.iter().enumerate().flat_map(|(nth, one)| {
-        let others = names.iter().skip(nth + 1);
-        others.map(move |other| (*one, *other))
-    });
-    let link = |(one, other): (_, _)| {
-        let forward = plan.links.quality(one, other);
-        let backward = plan.links.quality(other, one);
-        MapLink { one, other, forward, backward }
-    };
-    pairs.map(link).collect()
+    let mut links = Vec::new();
+    for (nth, PlannedDatacenter { name: one, .. }) in plan.datacenters.iter().enumerate() {
+        for PlannedDatacenter { name: other, .. } in &plan.datacenters[nth + 1..] {
+            let forward = plan.links.quality(one, other);
+            let backward = plan.links.quality(other, one);
+            links.push(MapLink { one, other, forward, backward });
+        }
+    }
+    links
 }
 
 /// Returns the most common link quality, so that only the others have to be listed. Unimpaired wins
@@ -78,7 +77,7 @@ pub fn summary(plan: &TopologyPlan) -> String {
         (links, "impaired link"),
     ];
     let nonzero = parts.iter().filter(|(count, _)| *count > 0);
-    nonzero.map(|(count, what)| counted(*count, what)).collect::<Vec<_>>().join(", ")
+    join(nonzero.map(|(count, what)| counted(*count, what)), ", ")
 }
 
 /// Returns the content of a datacenter's box, one item per line.
@@ -90,13 +89,9 @@ fn contents(plan: &TopologyPlan, datacenter: &PlannedDatacenter) -> Vec<String> 
     }
     lines.push(counted(usize::from(*servers), "server"));
     lines.extend(sites.iter().collect::<BTreeSet<_>>().iter().map(|site| format!("site {site}")));
-    let others = [(*clients, "client agent"), (*gateways, "gateway")];
-    lines.extend(
-        others
-            .iter()
-            .filter(|(count, _)| *count > 0)
-            .map(|(count, what)| counted(usize::from(*count), what)),
-    );
+    for (count, what) in [(*clients, "client agent"), (*gateways, "gateway")] {
+        lines.extend((count > 0).then(|| counted(count.into(), what)));
+    }
     let local = plan.services.iter().filter(|service| service.datacenters.contains(name));
     let services: Vec<String> = local
         .map(|service| match service.instances {
@@ -110,19 +105,6 @@ fn contents(plan: &TopologyPlan, datacenter: &PlannedDatacenter) -> Vec<String> 
         lines.push(format!("{} more services", services.len() - shown));
     }
     lines
-}
-
-fn counted(count: usize, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
-}
-
-/// Truncates a text to `len_max` characters, with an ellipsis.
-fn truncated(text: &str, len_max: usize) -> String {
-    if text.chars().count() > len_max {
-        text.chars().take(len_max.saturating_sub(1)).chain(['…']).collect()
-    } else {
-        text.to_owned()
-    }
 }
 
 #[cfg(test)]

@@ -36,14 +36,13 @@ pub(crate) mod links;
 pub(crate) mod run_dir;
 
 use std::{
-    io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use time::OffsetDateTime;
 use tokio::time::Instant;
-use topology::plan::{PlannedLinks, TopologyPlan};
+use topology::plan::TopologyPlan;
 
 use crate::{
     http_client::HttpClient,
@@ -51,7 +50,7 @@ use crate::{
         border::Borders,
         containers::ComposeProject,
         credentials::CertificateIssuer,
-        error::ProcessesError,
+        error::{ExitedNode, ProcessesError},
         layout::{FederationLayout, HTTP_PORT},
         loopback::LoopbackBlock,
         process::{ChildProcess, ProgramSpec, log_tail},
@@ -136,10 +135,11 @@ struct ManagedProcess {
 /// A running plan.
 #[derive(Debug)]
 pub struct LocalFederation {
-    layout: FederationLayout,
+    pub layout: FederationLayout,
+    /// For the requests to the nodes.
+    pub(crate) http: HttpClient,
     /// Gateways first.
     processes: Vec<ManagedProcess>,
-    planned_links: PlannedLinks,
     /// `None` if packets are not relayed, as between containers.
     relay: Option<PacketRelay>,
     borders: Borders,
@@ -169,14 +169,14 @@ impl LocalFederation {
             config;
         let dir = RunDir::create(dir.as_deref(), &std::env::temp_dir(), now)?;
         let (block, layout, state) = allocate_addresses(&plan, relayed, seed, dir.path())?;
-        let issuer = match security {
+        let mut issuer = match security {
             Security::Plain => None,
             Security::Certificates if dir.is_persistent() => {
                 Some(CertificateIssuer::load_or_create(dir.path(), now)?)
             }
             Security::Certificates => Some(CertificateIssuer::create(dir.path(), now)?),
         };
-        let issuer = credentials::write(&layout, &state.gossip_key, issuer)?;
+        credentials::write(&layout, &state.gossip_key, issuer.as_mut())?;
         let relay = links::start_relay(&layout, relayed)?;
         let mut processes = managed_processes(&layout);
         for managed in &mut processes {
@@ -184,9 +184,9 @@ impl LocalFederation {
         }
         let platform = Platform::Processes { binary, earlier, own_binary, _block: block };
         let borders = Borders::open(&layout)?;
-        let planned_links = plan.links;
+        let http = HttpClient::new();
         let mut federation =
-            Self { layout, processes, planned_links, relay, borders, issuer, platform, dir };
+            Self { layout, http, processes, relay, borders, issuer, platform, dir };
         federation.set_relayed_links(&[])?;
         federation.start_where(|_| true)?;
         Ok(federation)
@@ -197,21 +197,17 @@ impl LocalFederation {
         layout: FederationLayout,
         issuer: CertificateIssuer,
         project: ComposeProject,
-        planned_links: PlannedLinks,
         dir: RunDir,
     ) -> Result<Self, ProcessesError> {
         let processes = managed_processes(&layout);
         let platform = Platform::Containers(project);
         let issuer = Some(issuer);
         let borders = Borders::default();
+        let http = HttpClient::new();
         let mut federation =
-            Self { layout, processes, planned_links, relay: None, borders, issuer, platform, dir };
+            Self { layout, processes, http, relay: None, borders, issuer, platform, dir };
         federation.start_where(|_| true)?;
         Ok(federation)
-    }
-
-    pub fn layout(&self) -> &FederationLayout {
-        &self.layout
     }
 
     /// Returns the directory with configuration, data and logs.
@@ -243,20 +239,18 @@ impl LocalFederation {
     /// Waits until all nodes are ready, and reports the progress.
     pub async fn wait_until_ready(
         &mut self,
-        client: &HttpClient,
         progress: &dyn ProgressReporter,
         within: Duration,
     ) -> Result<(), ProcessesError> {
         let deadline = Instant::now() + within;
         loop {
-            if let Some(ExitedNode { node, status, log }) = self.take_exited()?.into_iter().next() {
-                return Err(ProcessesError::NodeExited { node, status, log });
+            if let Some(exited) = self.take_exited()?.into_iter().next() {
+                return Err(ProcessesError::NodeExited(exited));
             }
-            let (is_ready, summary) = ready::check(client, &self.layout).await;
-            progress.live(&summary);
-            if is_ready {
-                return Ok(());
-            }
+            let result = ready::check(&self.http, &self.layout).await;
+            let (Ok(summary) | Err(summary)) = &result;
+            progress.live(summary);
+            let Err(summary) = result else { return Ok(()) };
             if Instant::now() >= deadline {
                 let dir = self.dir().to_owned();
                 return Err(ProcessesError::NotReady { within, summary, dir });
@@ -270,7 +264,7 @@ impl LocalFederation {
         let mut all = Vec::new();
         for ManagedProcess { program, process, .. } in &mut self.processes {
             let Some(running) = process else { continue };
-            let exited = running.exit_status().map_err(|source| signal_error(program, source))?;
+            let exited = running.exit_status().map_err(|source| program.signal_error(source))?;
             if let Some(status) = exited {
                 *process = None;
                 let log = log_tail(&program.log(), LOG_TAIL_LINES);
@@ -331,15 +325,6 @@ impl Platform {
     }
 }
 
-/// A node that exited unexpectedly.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExitedNode {
-    /// Such as `server-1.dc2`.
-    pub node: String,
-    pub status: String,
-    pub log: String,
-}
-
 /// What remains of a run in a temporary directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
@@ -364,7 +349,7 @@ fn allocate_addresses(
         })?,
     };
     let layout = FederationLayout::new(plan, block.addresses(relayed), dir);
-    let state = RunState::new(&layout, block.second_octet(), previous.as_ref());
+    let state = RunState::new(&layout, block.second_octet, previous.as_ref());
     if let Some(previous) = previous.filter(|previous| previous.nodes != state.nodes) {
         return Err(ProcessesError::OtherPlan { path: dir.to_owned(), nodes: previous.summary() });
     }
@@ -386,8 +371,4 @@ fn managed_processes(layout: &FederationLayout) -> Vec<ManagedProcess> {
     });
     let programs = gateways.chain(instances).chain(nodes).chain(proxies);
     programs.map(|program| ManagedProcess { program, process: None, outdated: false }).collect()
-}
-
-fn signal_error(program: &ProgramSpec, source: io::Error) -> ProcessesError {
-    ProcessesError::Signal { node: program.label.clone(), source }
 }

@@ -201,7 +201,9 @@ pub struct DrillEvent {
 
 /// The source of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(derive_more::Display)]
 #[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
 pub enum EventKind {
     /// An action of the drill.
     Done,

@@ -6,7 +6,7 @@
 //!
 //! The runner only records what happens. The limits are evaluated afterwards, from its history.
 //!
-//! Ctrl-C is only noticed while the runner waits, so it never leaves a change of the faults half done.
+//! The runner only notices Ctrl-C while it waits, so it never stops halfway through injecting or clearing a fault.
 
 mod forecast;
 pub(crate) mod observer;
@@ -29,7 +29,7 @@ use crate::{
         DrillError,
         forecast::end as end_forecast,
         history::{DrillHistory, InjectedFault, SkippedStep},
-        script::{DrillFault, DrillScript, DrillStep, Expectation, ExpectedState, Flapping},
+        script::{DrillFault, DrillScript, DrillStep, ExpectedState, Flapping},
     },
     load_monitor::LoadMonitor,
     processes::{
@@ -41,7 +41,7 @@ use crate::{
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// An inspection may start a process.
+/// Pause between two inspections of the target. It is longer than [`POLL_INTERVAL`], because an inspection may run `docker`.
 const INSPECT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct RunContext<'a> {
@@ -58,7 +58,7 @@ pub(crate) trait DrillClients: Sized {
     /// Returns a few words for the status line.
     fn status(&self) -> String;
 
-    /// Returns the services that the clients look up, each with the datacenters in which they do.
+    /// Returns the services that the clients look up, each with the datacenters in which it is looked up.
     fn services(&self) -> &BTreeMap<Arc<str>, Vec<Datacenter>>;
 
     /// Tells whether measured round-trip times decide where a service fails over to.
@@ -66,10 +66,10 @@ pub(crate) trait DrillClients: Sized {
         false
     }
 
-    /// Learns that a fault was injected or cleared.
+    /// Tells the clients that a fault was injected or cleared at this time.
     fn note_change(&self, _at: Duration) {}
 
-    /// Runs just before faults are cleared.
+    /// Runs just before faults are cleared, so that the clients can keep them in place for longer.
     async fn hold(_runner: &mut Runner<'_, impl FaultTarget, Self>) -> Result<(), DrillError> {
         Ok(())
     }
@@ -81,7 +81,8 @@ pub(crate) trait DrillClients: Sized {
         history: &DrillHistory,
     ) -> Result<Duration, String>;
 
-    /// Returns since when the requests succeed again, or what is missing. The target has been complete since `settled_at`.
+    /// Returns since when the requests succeed again, or what is missing. All processes or containers of the target
+    /// have been back since `settled_at`.
     async fn check_recovered(
         &self,
         settled_at: Duration,
@@ -95,7 +96,7 @@ pub(crate) struct Runner<'a, T, C> {
     pub(crate) terminal: &'a Terminal<'a>,
     pub(crate) context: &'a RunContext<'a>,
     pub(crate) history: DrillHistory,
-    /// By the index of the fault in the history.
+    /// What each cleared fault has done, by the index of the fault in the history.
     pub(crate) cleared: BTreeMap<usize, ClearedFault>,
     /// When the last fault was completely undone.
     pub(crate) restored_at: Duration,
@@ -105,9 +106,10 @@ pub(crate) struct Runner<'a, T, C> {
     inspected: Instant,
     /// The datacenters that were healthy before the first fault. Only these have to be healthy again.
     healthy: Vec<Datacenter>,
-    /// The datacenters of an application whose lookups have to return, because the drill must leave it as it was.
+    /// The datacenters of an application that the drill has drained. Their lookups have to move back before the drill ends,
+    /// so that the application is left as it was.
     drained: BTreeSet<Datacenter>,
-    /// By their index in the history.
+    /// The faults that are in place, each with its index in the history.
     active: Vec<(usize, &'a DrillFault)>,
 }
 
@@ -150,10 +152,6 @@ impl<'a, T: FaultTarget, C: DrillClients> Runner<'a, T, C> {
                     self.run_for("observing callers", limits.time).await?;
                 }
                 DrillStep::Recover(kind) => self.recover(*kind).await?,
-                DrillStep::Promote { dc, within } => {
-                    let state = ExpectedState::Promoted(dc.clone());
-                    self.expect(&Expectation { state, within: *within }).await?;
-                }
             }
         }
         self.recover(None).await
@@ -166,7 +164,8 @@ impl<'a, T: FaultTarget, C: DrillClients> Runner<'a, T, C> {
         self.history.load = self.context.load.since(self.terminal.start);
     }
 
-    /// Clears the faults after an error or Ctrl-C, and says what has not come back. Returns the error to show.
+    /// Clears the faults after an error or Ctrl-C, and names the containers that do not run again. Returns the error to
+    /// show: that of clearing the faults if there is one, otherwise `error`.
     pub(crate) async fn abort(&mut self, error: DrillError) -> DrillError {
         if let Err(worse) = self.clear(|_| true).await {
             self.context.progress.step(&error.to_string());
@@ -238,7 +237,7 @@ impl<'a, T: FaultTarget, C: DrillClients> Runner<'a, T, C> {
                 self.target.inject(index, fault).await?;
             }
             self.run_for("link down", *down).await?;
-            // The clients of a test federation also see what follows, so its link stays down until a step clears the fault.
+            // In a test federation, the link stays down after the last round, so that the following steps can check that state.
             if !C::IS_APPLICATION {
                 self.note_injected(index);
                 return Ok(());
@@ -253,13 +252,14 @@ impl<'a, T: FaultTarget, C: DrillClients> Runner<'a, T, C> {
     /// Restarts the selected nodes one by one, each after the recovery from the previous one.
     async fn restart_each(&mut self, fault: &'a DrillFault) -> Result<(), DrillError> {
         let members = self.target.members().cloned().unwrap_or_default();
-        let selectors = fault.selectors().flat_map(|selector| match members.get(&selector.dc) {
-            Some(members)
-                if members.leader.is_some() || !selector.selection.depends_on_leader() =>
-            {
-                selector.split(members)
+        let selectors = fault.selectors().flat_map(|selector| {
+            let needs_leader = selector.selection.depends_on_leader();
+            match members.get(&selector.dc) {
+                Some(members) if members.leader.is_some() || !needs_leader => {
+                    selector.split(members)
+                }
+                Some(_) | None => vec![selector.clone()],
             }
-            Some(_) | None => vec![selector.clone()],
         });
         for selector in Vec::from_iter(selectors) {
             self.begin(fault, &DrillFault::Nodes { kind: fault.kind(), nodes: vec![selector] })
@@ -271,7 +271,8 @@ impl<'a, T: FaultTarget, C: DrillClients> Runner<'a, T, C> {
         Ok(())
     }
 
-    /// Injects `part` of a step's fault, and returns its index; `None` if it selects no node.
+    /// Injects `part`, which is either the `fault` of a step, or that fault for a single node of a rolling restart. Returns
+    /// the index of `part` in the history; `None` if it selects no node.
     async fn begin(
         &mut self,
         fault: &'a DrillFault,
@@ -310,7 +311,8 @@ impl<'a, T: FaultTarget, C: DrillClients> Runner<'a, T, C> {
         self.clients.note_change(now);
     }
 
-    /// Holds and clears one kind of fault or all, and waits for the recovery if no fault is left.
+    /// Clears the faults of one kind, or all faults, once the clients no longer [hold](DrillClients::hold) them. Then waits for
+    /// the recovery if no fault is left.
     async fn recover(&mut self, kind: Option<&'static FaultKind>) -> Result<(), DrillError> {
         let is_selected = |fault: &DrillFault| kind.is_none_or(|kind| kind == fault.kind());
         if self.active_faults().any(is_selected) {
@@ -320,8 +322,8 @@ impl<'a, T: FaultTarget, C: DrillClients> Runner<'a, T, C> {
         self.await_recovery().await
     }
 
-    /// Clears the selected faults, the newest first: maintenance mode can only end while its node runs. A fault that cannot be
-    /// cleared does not keep the others.
+    /// Clears the selected faults. The newest comes first, because maintenance mode can only end once its node runs again. If
+    /// one fault cannot be cleared, the others are still cleared, and the first error is returned.
     async fn clear(&mut self, is_selected: impl Fn(&DrillFault) -> bool) -> Result<(), DrillError> {
         let cleared = Vec::from_iter(self.active.extract_if(.., |(_, fault)| is_selected(fault)));
         let mut result = Ok(());
@@ -336,7 +338,7 @@ impl<'a, T: FaultTarget, C: DrillClients> Runner<'a, T, C> {
         result
     }
 
-    /// Ends a fault, or one round of a flapping link, and records what it has done.
+    /// Ends a fault, or one round of a flapping link, and records the evidence of its effect. The evidence of all rounds is added up.
     async fn undo(&mut self, index: usize) -> Result<(), DrillError> {
         let terminal = self.terminal;
         let mut cleared = self.target.clear(index, &|line| terminal.report(line)).await?;

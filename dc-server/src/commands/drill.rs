@@ -6,7 +6,6 @@
 
 mod against;
 mod application;
-mod application_run;
 mod compare;
 mod federation;
 mod output;
@@ -17,15 +16,13 @@ mod unused_flags;
 mod validate;
 
 use std::{
-    env,
-    fmt::Write,
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 use cli::{
     CliCommand,
     api_client::{self, token},
@@ -34,13 +31,14 @@ use cli::{
 };
 use drills::{
     drill::{
-        random,
+        random::{self, Overlap},
         script::{DrillScript, DrillSource},
-        summary::RunMetadata,
     },
     load_monitor::LoadMonitor,
     processes::progress::ProgressReporter,
+    report::DrillReport,
     target::companion,
+    wording::join,
 };
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use topology::{Datacenter, plan::TopologyPlan};
@@ -188,23 +186,22 @@ struct DrillContext<'a> {
 }
 
 impl DrillContext<'_> {
-    /// Describes a drill that begins now.
-    fn metadata(&self, drill: &str, about: &str) -> RunMetadata {
+    /// Returns an empty report for a drill that begins now.
+    fn report_header(&self, drill: &str, about: &str) -> DrillReport {
         let user = ["SUDO_USER", "USER", "LOGNAME"]
             .into_iter()
             .find_map(|name| env::var_os(name)?.into_string().ok());
         let user = user.unwrap_or_else(|| format!("user {}", rustix::process::getuid().as_raw()));
         let machine = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        RunMetadata {
+        let began = OffsetDateTime::now_utc().format(&Rfc3339);
+        DrillReport {
             drill: drill.to_owned(),
             about: about.to_owned(),
-            began: OffsetDateTime::now_utc()
-                .format(&Rfc3339)
-                .expect("the present time has a format"),
+            began: began.expect("the present time has a format"),
             operator: format!("{user}@{}", machine.trim()),
             revision: self.revision.to_owned(),
             seed: self.seed,
-            ..RunMetadata::default()
+            ..DrillReport::default()
         }
     }
 }
@@ -287,7 +284,10 @@ async fn dispatch(context: &DrillContext<'_>, positional: &[&str]) -> anyhow::Re
             "-against cannot be used with a drill alone: add -inject and -clear, or use causeway drill run -against=URL"
         ),
         ["run", file] => vec![file_task(file)?],
-        ["random"] => vec![random_task(args, context.seed)?],
+        ["random"] => {
+            let plan = plan_runner::load_plan(args.value("plan"))?;
+            vec![random_task(context, &plan, Overlap::Pairs)?]
+        }
         ["all"] => embedded_drills(args)?,
         [name, ..] => vec![embedded_drill(name)?],
         [] => Vec::new(),
@@ -320,10 +320,8 @@ fn file_task(file: &str) -> anyhow::Result<DrillTask> {
 }
 
 fn drill_list() -> String {
-    DrillScript::all_embedded().fold(String::new(), |mut out, (name, about)| {
-        let _ = writeln!(out, "    {name:<22} {about}");
-        out
-    })
+    let drills = DrillScript::all_embedded();
+    drills.map(|(name, about)| format!("    {name:<22} {about}\n")).collect()
 }
 
 /// Returns the drills that need neither an earlier version nor other sites or services than `-plan` has.
@@ -347,32 +345,27 @@ fn embedded_drill(name: &str) -> anyhow::Result<DrillTask> {
     Ok(DrillTask { name: name.to_owned(), text: text.to_owned(), source: DrillSource::BuiltIn })
 }
 
-fn random_task(args: &ParsedArgs, seed: u64) -> anyhow::Result<DrillTask> {
-    let plan = plan_runner::load_plan(args.value("plan"))?;
-    let text = random::generate(&plan, seed, random_time(args)?, random::Overlap::Pairs);
+fn random_task(
+    context: &DrillContext<'_>,
+    plan: &TopologyPlan,
+    overlap: Overlap,
+) -> anyhow::Result<DrillTask> {
+    let time = Duration::from_secs(60 * minutes(context.args)?.unwrap_or(DEFAULT_MINUTES));
+    let text = random::generate(plan, context.seed, time, overlap);
     Ok(DrillTask { name: "random".to_owned(), text, source: DrillSource::Random })
-}
-
-fn random_time(args: &ParsedArgs) -> anyhow::Result<Duration> {
-    Ok(Duration::from_secs(60 * minutes(args)?.unwrap_or(DEFAULT_MINUTES)))
 }
 
 /// Returns the value of `-minutes`.
 fn minutes(args: &ParsedArgs) -> anyhow::Result<Option<u64>> {
     let minutes = args.value("minutes").map(str::parse).transpose().context("-minutes")?;
-    match minutes {
-        Some(other) if !(1..=MINUTES_MAX).contains(&other) => {
-            bail!("-minutes must be from 1 to {MINUTES_MAX}")
-        }
-        minutes => Ok(minutes),
-    }
+    let is_valid = minutes.is_none_or(|minutes| (1..=MINUTES_MAX).contains(&minutes));
+    ensure!(is_valid, "-minutes must be from 1 to {MINUTES_MAX}");
+    Ok(minutes)
 }
 
 fn repetitions(args: &ParsedArgs) -> anyhow::Result<usize> {
     let count = args.value("repeat").map_or(Ok(1), str::parse).context("-repeat")?;
-    if !(1..=REPEAT_MAX).contains(&count) {
-        bail!("-repeat must be from 1 to {REPEAT_MAX}");
-    }
+    ensure!((1..=REPEAT_MAX).contains(&count), "-repeat must be from 1 to {REPEAT_MAX}");
     Ok(count)
 }
 
@@ -380,13 +373,9 @@ fn repetitions(args: &ParsedArgs) -> anyhow::Result<usize> {
 fn target_datacenter(args: &ParsedArgs, plan: &TopologyPlan) -> anyhow::Result<Datacenter> {
     if let Some(name) = args.value("dc") {
         let dc = Datacenter::new(name)?;
-        return match plan.datacenter(&dc) {
-            Some(_) => Ok(dc),
-            None => {
-                let all = Vec::from_iter(plan.datacenters.iter().map(|it| it.name.as_str()));
-                bail!("-dc={name}: no such datacenter; available: {}", all.join(", "))
-            }
-        };
+        let all = join(plan.datacenters.iter().map(|planned| &planned.name), ", ");
+        ensure!(plan.datacenter(&dc).is_some(), "-dc={name}: no such datacenter; available: {all}");
+        return Ok(dc);
     }
     let second = plan.datacenters.get(1).or(plan.datacenters.first());
     Ok(second.context("the plan has no datacenter")?.name.clone())

@@ -13,7 +13,6 @@ use cli::{
     interrupt::Interrupt,
 };
 use drills::{
-    http_client::HttpClient,
     map,
     processes::{
         Keep, LocalFederation,
@@ -102,11 +101,8 @@ pub(super) async fn run(args: &[String], executable: PathBuf) -> anyhow::Result<
         "up" => {
             let plan = plan_runner::with_proxies(plan_runner::load_plan(plan_name)?, &args)?;
             let interrupt = Interrupt::listen()?;
-            up(
-                LocalFederation::start(plan_runner::run_config(&args, plan, executable))?,
-                interrupt,
-            )
-            .await?;
+            let config = plan_runner::run_config(&args, plan, executable);
+            up(LocalFederation::start(config)?, interrupt).await?;
         }
         "render" => print!("{}", render::render(&args, plan_name, executable)?),
         "wait" => render::wait(&args, plan_name).await?,
@@ -143,7 +139,7 @@ async fn up(mut federation: LocalFederation, mut interrupt: Interrupt) -> anyhow
 /// permanently.
 async fn serve(federation: &mut LocalFederation, progress: &StderrProgress) -> anyhow::Result<()> {
     progress.step(&federation.summary());
-    federation.wait_until_ready(&HttpClient::new(), progress, READY_TIMEOUT).await?;
+    federation.wait_until_ready(progress, READY_TIMEOUT).await?;
     progress.live("");
     // Ctrl-C must work even if standard output blocks.
     let stdout = NonBlockingOutput::start(OutputTarget::Stdout)?;
@@ -157,13 +153,14 @@ async fn serve(federation: &mut LocalFederation, progress: &StderrProgress) -> a
 }
 
 fn startup_summary(federation: &LocalFederation) -> String {
-    let layout = federation.layout();
-    let mut out = node_table(layout);
-    let _ = write!(out, "\n{}{}", examples(layout), mesh_examples(layout));
+    let layout = &federation.layout;
     let dir = federation.dir().display();
-    let _ = writeln!(out, "\nConfiguration, data and logs: {dir}/<datacenter>/<node>");
-    let _ = writeln!(out, "Press Ctrl-C to stop.");
-    out
+    format!(
+        "{}\n{}{}\nConfiguration, data and logs: {dir}/<datacenter>/<node>\nPress Ctrl-C to stop.\n",
+        node_table(layout),
+        examples(layout),
+        mesh_examples(layout)
+    )
 }
 
 fn node_table(layout: &FederationLayout) -> String {
@@ -201,7 +198,7 @@ fn examples(layout: &FederationLayout) -> String {
     let first_addr = first.http();
     let last_addr = last.http();
     let dc = &first.dc;
-    let lookup = layout.services.first().map_or(String::new(), |service| {
+    let lookup = layout.plan.services.first().map_or(String::new(), |service| {
         let name = &service.name;
         let ip = first.ip;
         format!("  dig @{ip} -p {DNS_PORT} {name}.service.consul SRV\n")

@@ -10,7 +10,7 @@ use answers::{access::PermissionCheck, failure::Failure};
 use api::{acl::DefaultPolicy, intention::DEFAULT_POLICY_HEADER};
 use axum::{
     body::Body,
-    http::{Method, Request, Response, StatusCode},
+    http::{HeaderMap, Method, Request, Response, StatusCode},
 };
 use bytes::Bytes;
 use futures::future::select_all;
@@ -25,6 +25,8 @@ use crate::{links::Url, live::INTERVAL_MIN};
 
 /// How often a page is rendered again if the API cannot tell when its data changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
+
+const INDEX_HEADER: &str = "x-consul-index";
 
 /// Data above this age is reported on the page.
 const AGE_REPORTED: Duration = Duration::from_secs(10);
@@ -91,12 +93,7 @@ pub(crate) struct Api {
 pub(crate) struct ApiAnswer {
     pub(crate) status: StatusCode,
     pub(crate) body: Bytes,
-    index: Option<String>,
-    age: Duration,
-    is_filtered: bool,
-    is_denied_by_default: bool,
-    /// For connections that match no intention. Only in answers about intentions.
-    intention_policy: DefaultPolicy,
+    headers: HeaderMap,
 }
 
 impl Api {
@@ -171,7 +168,11 @@ impl Api {
         url: Url,
     ) -> Result<(T, DefaultPolicy), PageError> {
         let answer = self.read(dc, url.with("dc", dc)).await?;
-        Ok((answer.json()?, answer.intention_policy))
+        let policy = match answer.header(DEFAULT_POLICY_HEADER) {
+            Some("allow") => DefaultPolicy::Allow,
+            _ => DefaultPolicy::Deny,
+        };
+        Ok((answer.json()?, policy))
     }
 
     /// Reads the instances of a service that are registered in a datacenter, or in all (`*`), even if
@@ -189,10 +190,13 @@ impl Api {
         let url = url.with("stale", "");
         let answer = self.send(Method::GET, &url, Body::empty()).await;
         self.record(url, &answer);
+        let millis = answer.header("x-consul-lastcontact").and_then(|millis| millis.parse().ok());
+        let age = Duration::from_millis(millis.unwrap_or(0));
+
         let mut seen = self.seen.lock();
         seen.can_age = true;
-        if answer.age > AGE_REPORTED {
-            seen.old.push(OldData { dc: dc.to_owned(), age: answer.age });
+        if age > AGE_REPORTED {
+            seen.old.push(OldData { dc: dc.to_owned(), age });
         }
         drop(seen);
         answer.ok()
@@ -223,16 +227,26 @@ impl Api {
     }
 
     async fn send(&self, method: Method, url: &Url, body: Body) -> ApiAnswer {
-        let answer = ApiAnswer::from_handle(&self.handle, &self.token, method, url, body).await;
+        let mut request = Request::builder().method(method).uri(url.as_str());
+        if !self.token.is_empty() {
+            request = request.header("x-consul-token", &self.token);
+        }
+        let answer = match request.body(body) {
+            Ok(request) => ApiAnswer::receive(self.handle.call(request).await).await,
+            Err(error) => ApiAnswer::failed(StatusCode::BAD_REQUEST, error.to_string()),
+        };
+
+        let is_filtered = answer.header("x-consul-results-filtered-by-acls").is_some();
+        let is_denied_by_default = answer.header("x-consul-default-acl-policy") == Some("deny");
         // Requests without a token do not learn whether records are missing.
         self.seen.lock().is_filtered |=
-            answer.is_filtered || (self.token.is_empty() && answer.is_denied_by_default);
+            is_filtered || (self.token.is_empty() && is_denied_by_default);
         answer
     }
 
     /// Answers without an index hardly ever change.
     fn record(&self, url: Url, answer: &ApiAnswer) {
-        if let Some(index) = answer.index.clone() {
+        if let Some(index) = answer.header(INDEX_HEADER).map(str::to_owned) {
             self.seen.lock().reads.push(RecordedRead { url, index: Some(index) });
         }
     }
@@ -283,7 +297,7 @@ impl Api {
         loop {
             let blocking = url.clone().with("index", &index).with("wait", "60s");
             let answer = self.send(Method::GET, &blocking, Body::empty()).await;
-            if answer.index.as_ref() != Some(&index) {
+            if answer.header(INDEX_HEADER) != Some(&index) {
                 return;
             }
             // Answers usually take a minute, but nothing guarantees that.
@@ -293,55 +307,22 @@ impl Api {
 }
 
 impl ApiAnswer {
-    async fn from_handle(
-        handle: &ApiHandle,
-        token: &str,
-        method: Method,
-        url: &Url,
-        body: Body,
-    ) -> Self {
-        let mut request = Request::builder().method(method).uri(url.as_str());
-        if !token.is_empty() {
-            request = request.header("x-consul-token", token);
-        }
-        match request.body(body) {
-            Ok(request) => Self::receive(handle.call(request).await).await,
-            Err(error) => Self::failed(StatusCode::BAD_REQUEST, error.to_string()),
-        }
-    }
-
     async fn receive(response: Response<Body>) -> Self {
         let (parts, body) = response.into_parts();
-        let header = |name: &str| parts.headers.get(name)?.to_str().ok().map(str::to_owned);
-        let age = header("x-consul-lastcontact").and_then(|millis| millis.parse().ok());
-        let answer = Self {
-            status: parts.status,
-            body: Bytes::new(),
-            index: header("x-consul-index"),
-            age: Duration::from_millis(age.unwrap_or(0)),
-            is_filtered: header("x-consul-results-filtered-by-acls").is_some(),
-            is_denied_by_default: header("x-consul-default-acl-policy").as_deref() == Some("deny"),
-            intention_policy: match header(DEFAULT_POLICY_HEADER).as_deref() {
-                Some("allow") => DefaultPolicy::Allow,
-                _ => DefaultPolicy::Deny,
-            },
-        };
         match body.collect().await {
-            Ok(body) => Self { body: body.to_bytes(), ..answer },
+            Ok(body) => {
+                Self { status: parts.status, body: body.to_bytes(), headers: parts.headers }
+            }
             Err(error) => Self::failed(StatusCode::BAD_GATEWAY, error.to_string()),
         }
     }
 
     fn failed(status: StatusCode, text: String) -> Self {
-        Self {
-            status,
-            body: text.into(),
-            index: None,
-            age: Duration::ZERO,
-            is_filtered: false,
-            is_denied_by_default: false,
-            intention_policy: DefaultPolicy::Deny,
-        }
+        Self { status, body: text.into(), headers: HeaderMap::new() }
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name)?.to_str().ok()
     }
 
     /// Returns an error unless the status is 2xx.

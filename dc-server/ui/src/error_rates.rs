@@ -3,7 +3,11 @@
 use answers::error_rates::{ErrorRate, ErrorRates};
 use maud::{Markup, html};
 
-use crate::{document::Context, health::badge, links::Url};
+use crate::{
+    document::{Context, table},
+    health::badge,
+    links::Url,
+};
 
 /// Returns all rates of a service; none if they cannot be read. Only a leader has reports, so there are none without one.
 pub(crate) async fn of_service(cx: &Context<'_>, service: &str) -> ErrorRates {
@@ -20,34 +24,24 @@ pub(crate) fn show(cx: &Context<'_>, errors: &ErrorRates, rows_max: usize) -> Ma
         @if !rates.is_empty() {
             section aria-labelledby="errors" {
                 h2 #errors { "Requests and errors in the last " (window_seconds) " s" }
-                table.rows {
-                    thead {
-                        tr {
-                            th { "Service" } th { "Answered by" } th { "Reported by" }
-                            th { "Requests" } th { "Errors" } th { "Latency" }
-                        }
-                    }
-                    tbody { @for rate in rates.iter().take(rows_max) { (row(cx, rate)) } }
-                }
+                (table(rates.iter().take(rows_max), &[
+                    ("Service", &|rate| html! { a href=(cx.page_of(rate.datacenter.as_str(), "services").name(&rate.service)) { (rate.service) } }),
+                    ("Answered by", &|rate| html! { (rate.datacenter) }),
+                    ("Reported by", &|rate| html! { @if let Some(dc) = &rate.callers { "callers in " (dc) } @else { "instances" } }),
+                    ("Requests", &|rate| html! { (rate.requests) }),
+                    ("Errors", &|rate| error_share(rate)),
+                    ("Latency", &|rate| html! { @if let Some(latency) = rate.latency_ms { (latency) " ms" } }),
+                ]))
             }
         }
     }
 }
 
-fn row(cx: &Context<'_>, rate: &ErrorRate) -> Markup {
+fn error_share(rate: &ErrorRate) -> Markup {
     let class = if rate.percent() >= ErrorRate::HIGH_PERCENT { "critical" } else { "passing" };
     html! {
-        tr {
-            td data-name="Service" { a href=(cx.page_of(rate.datacenter.as_str(), "services").name(&rate.service)) { (rate.service) } }
-            td data-name="Answered by" { (rate.datacenter) }
-            td data-name="Reported by" { @if let Some(dc) = &rate.callers { "callers in " (dc) } @else { "instances" } }
-            td data-name="Requests" { (rate.requests) }
-            td data-name="Errors" {
-                @if rate.requests > 0 { (badge(class, &format!("{:.1} %", rate.percent()))) }
-                @if let Some(action) = &rate.action { " " (action) }
-                @if let Some(gap) = &rate.not_checked { " Not checked: " (gap) }
-            }
-            td data-name="Latency" { @if let Some(latency) = rate.latency_ms { (latency) " ms" } }
-        }
+        @if rate.requests > 0 { (badge(class, &format!("{:.1} %", rate.percent()))) }
+        @if let Some(action) = &rate.action { " " (action) }
+        @if let Some(gap) = &rate.not_checked { " Not checked: " (gap) }
     }
 }

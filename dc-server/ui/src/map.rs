@@ -2,7 +2,10 @@
 //!
 //! The same facts are in tables next to the map, for screen readers and narrow screens.
 
-use drills::map::layout::{CARD_HALF, SvgPoint, card_centres, line_between_cards};
+use drills::{
+    map::layout::{CARD_HALF, SvgPoint, card_centres, line_between_cards},
+    wording::truncated,
+};
 use maud::{Markup, html};
 
 const LINE_HEIGHT: f64 = 18.0;
@@ -127,14 +130,10 @@ fn connection(line: &Line, centres: &[SvgPoint], half: SvgPoint) -> Markup {
     let place = |value: f64| format!("{value:.1}");
     let is_level = (from.y - to.y).abs() < 1.0;
     let is_diagonal = centres.len() > 2 && 2 * line.from.abs_diff(line.to) == centres.len();
-    let along = if is_level {
-        0.5
-    } else if line.is_arrow {
-        ARROW_LABEL
-    } else if is_diagonal {
-        DIAGONAL_LABEL
-    } else {
-        0.5
+    let along = match (is_level, line.is_arrow) {
+        (false, true) => ARROW_LABEL,
+        (false, false) if is_diagonal => DIAGONAL_LABEL,
+        _ => 0.5,
     };
     let x = from.x + (to.x - from.x) * along;
     let y = from.y + (to.y - from.y) * along + 4.0;
@@ -152,20 +151,11 @@ fn connection(line: &Line, centres: &[SvgPoint], half: SvgPoint) -> Markup {
     }
 }
 
-/// Cuts a text to a number of characters.
-pub(crate) fn shorten(text: &str, len_max: usize) -> String {
-    if text.chars().count() > len_max {
-        text.chars().take(len_max - 1).chain(['…']).collect()
-    } else {
-        text.to_owned()
-    }
-}
-
 fn draw_card(card: &Card<'_>, centre: SvgPoint, half: SvgPoint) -> Markup {
     let left = centre.x - half.x;
     let top = centre.y - half.y;
     let place = |value: f64| format!("{value:.0}");
-    let text = |line: &str| shorten(line, LINE_LEN_MAX);
+    let text = |line: &str| truncated(line, LINE_LEN_MAX);
     let bar = |percent: u8| {
         let length = (2.0 * half.x - 20.0) * f64::from(percent) / 100.0;
         format!("M{:.0} {:.0}h{length:.0}", left + 10.0, centre.y + half.y - 9.0)

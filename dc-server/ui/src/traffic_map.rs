@@ -11,6 +11,7 @@ use answers::{
     report::{LookupReport, StatusReport},
     status::{DatacenterStatus, FederationStatus, Health},
 };
+use drills::wording::truncated;
 use findings::{
     Finding, Summary,
     facts::{Facts, is_reachable},
@@ -69,25 +70,17 @@ pub(crate) fn draw(report: &StatusReport, summary: &Summary) -> Markup {
 fn flows<'a>(report: &'a StatusReport) -> Flows<'a> {
     let mut flows = Flows::new();
     for LookupReport { service, asked, caller, .. } in &report.lookups {
-        for target in caller
-            .answers
-            .now
-            .iter()
-            .filter(|_| *asked && caller.outcome == LookupOutcome::Elsewhere)
-        {
-            let flow =
-                flows.entry((caller.datacenter.as_str(), target.datacenter.as_str())).or_default();
+        let from = caller.datacenter.as_str();
+        let is_remote = *asked && caller.outcome == LookupOutcome::Elsewhere;
+        for target in caller.answers.now.iter().filter(|_| is_remote) {
+            let flow = flows.entry((from, target.datacenter.as_str())).or_default();
             flow.services.insert(service);
             flow.shares.insert(target.share);
         }
         for path in
             caller.answers.failed_paths.iter().filter(|it| !report.is_lost(it.datacenter.as_str()))
         {
-            flows
-                .entry((caller.datacenter.as_str(), path.datacenter.as_str()))
-                .or_default()
-                .blocked
-                .insert(service);
+            flows.entry((from, path.datacenter.as_str())).or_default().blocked.insert(service);
         }
     }
     flows
@@ -118,7 +111,7 @@ impl Flow<'_> {
 
 fn subject(services: &BTreeSet<&str>) -> String {
     match services.first() {
-        Some(only) if services.len() == 1 => map::shorten(only, NAME_LEN_MAX),
+        Some(only) if services.len() == 1 => truncated(only, NAME_LEN_MAX),
         _ => count(services.len(), "service"),
     }
 }

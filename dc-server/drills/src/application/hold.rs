@@ -14,7 +14,7 @@ use crate::{
     target::FaultTarget,
 };
 
-/// Pause between questions that all datacenters have to answer.
+/// Pause between requests for the failover report, which all datacenters have to answer.
 const RETURN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The least time that an application gets by default to reconcile its copies. Redis Sentinel takes up to 20 s to demote a
@@ -25,7 +25,7 @@ const RECONCILE_MIN: Duration = Duration::from_secs(30);
 pub(super) struct LookupReturn {
     /// `None` if the runner did not have to wait.
     waited_until: Option<Duration>,
-    /// What the lookups that are still away wait for.
+    /// Why some lookups have not moved back yet.
     pub(super) pending: Option<String>,
 }
 
@@ -33,35 +33,22 @@ impl<T: FaultTarget> Runner<'_, T, Probes<'_>> {
     /// Keeps the faults until the effect on every probe is known, and lists the records.
     pub(super) async fn hold_faults(&mut self) -> Result<(), DrillError> {
         let since = self.history.last_change();
-        self.run_for(
-            "holding the fault",
-            (since + self.clients.drill.hold).saturating_sub(self.now()),
-        )
-        .await?;
+        let rest = (since + self.clients.drill.hold).saturating_sub(self.now());
+        self.run_for("holding the fault", rest).await?;
         self.await_probes("holding the fault until the probes work", since).await?;
         self.list_survivors().await;
         self.inspect().await
     }
 
     /// Lists the records from the side that survives, if the faults have made others unreachable.
-    async fn list_survivors(&mut self) {
+    async fn list_survivors(&self) {
         let faults = Vec::from_iter(self.active_faults());
         let loss = self.clients.drill.loss(&faults, &self.clients.layout);
-        let Some(loss) =
-            loss.filter(|_| self.clients.probers.iter().any(|prober| prober.lister.is_some()))
-        else {
-            return;
-        };
+        let listers = Vec::from_iter(self.clients.probers.iter().flat_map(|prober| &prober.lister));
+        let Some(loss) = loss.filter(|_| !listers.is_empty()) else { return };
 
         self.terminal.report("listing the records that have survived");
-        let listed = self
-            .clients
-            .probers
-            .iter()
-            .map(async |it| Some(it.lister.as_ref()?.list_surviving(&loss).await));
-        for (listings, listing) in self.clients.listings.iter_mut().zip(join_all(listed).await) {
-            listings.extend(listing);
-        }
+        join_all(listers.iter().map(|lister| lister.record_surviving(&loss))).await;
     }
 
     /// Keeps the probes running until the application has had time to reconcile its copies after every fault.
@@ -108,28 +95,24 @@ impl<T: FaultTarget> Runner<'_, T, Probes<'_>> {
             {
                 if announced.insert(probe.name.clone()) {
                     let seconds = time_max(probe).as_secs();
-                    self.terminal.report(&format!(
-                        "{phase}, or until {} has failed for {seconds} s",
-                        probe.name
-                    ));
+                    let name = &probe.name;
+                    self.terminal
+                        .report(&format!("{phase}, or until {name} has failed for {seconds} s"));
                 }
             }
             self.pause(phase, POLL_INTERVAL).await?;
         }
     }
 
-    /// Waits for lookups that are about to move back. That can fail requests and lose records, too.
+    /// Waits for lookups that are about to move back. The move back can also fail requests and lose records.
     pub(super) async fn await_return(&mut self) -> Result<(), DrillError> {
         let LookupReturn { waited_until, pending } =
             self.await_lookups(self.clients.drill.script.recovery).await?;
         self.clients.notes.extend(pending.map(|pending| {
             format!("The drill ended before all lookups had moved back ({pending}).")
         }));
-        self.await_probes(
-            "waiting until the probes work",
-            waited_until.unwrap_or(self.history.last_change()),
-        )
-        .await
+        let since = waited_until.unwrap_or(self.history.last_change());
+        self.await_probes("waiting until the probes work", since).await
     }
 
     /// Waits until no lookups are about to move back by themselves.
@@ -158,7 +141,7 @@ impl<T: FaultTarget> Runner<'_, T, Probes<'_>> {
             result.waited_until = Some(self.now());
         }
 
-        // The observers look the services up in intervals, and have not seen the last step yet.
+        // The services are only looked up at intervals, so the last step of the move back has not been recorded yet.
         if result.waited_until.is_some() {
             self.run_for("probing", OBSERVE_MIN).await?;
         }

@@ -32,6 +32,8 @@ pub(super) struct Lister {
     places: Vec<(Place, Mutex<PlaceState>)>,
     /// The records that a list which consumes them has returned so far.
     consumed: Mutex<RecordCounts>,
+    /// One listing for each fault that made containers unreachable.
+    surviving: Mutex<Vec<Listing>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,7 +56,15 @@ impl Lister {
     ) -> Self {
         let places =
             places.into_iter().map(|place| (place, Mutex::new(PlaceState::Usable))).collect();
-        Self { data, timeout: timeout.max(LIST_TIMEOUT), start, places, consumed: Mutex::default() }
+        let timeout = timeout.max(LIST_TIMEOUT);
+        Self {
+            data,
+            timeout,
+            start,
+            places,
+            consumed: Mutex::default(),
+            surviving: Mutex::default(),
+        }
     }
 
     /// Lists from the usual place.
@@ -78,8 +88,17 @@ impl Lister {
         reasons.collect::<Option<Vec<_>>>()?.into_iter().next()
     }
 
+    pub(super) async fn record_surviving(&self, loss: &Loss) {
+        let listing = self.list_surviving(loss).await;
+        self.surviving.lock().push(listing);
+    }
+
+    pub(super) fn take_surviving(&self) -> Vec<Listing> {
+        std::mem::take(&mut self.surviving.lock())
+    }
+
     /// Lists from the side that is left after a loss. One stand-in that answers is enough.
-    pub(super) async fn list_surviving(&self, loss: &Loss) -> Listing {
+    async fn list_surviving(&self, loss: &Loss) -> Listing {
         let (usual, _) = &self.places[0];
         if usual.survives(loss) {
             return self.listing(usual).await;
@@ -127,12 +146,8 @@ impl Lister {
         let mut tries = 0;
         let text = loop {
             tries += 1;
-            match place
-                .origin
-                .perform(&check.action, self.timeout)
-                .await
-                .and_then(|reply| check.accept(reply))
-            {
+            let reply = place.origin.perform(&check.action, self.timeout).await;
+            match reply.and_then(|reply| check.accept(reply)) {
                 Ok(text) => break text,
                 Err(reason) if tries == LIST_TRIES => {
                     return Err(format!("list from {place}: {reason}"));

@@ -1,4 +1,4 @@
-//! Finds the outages in the attempts of a probe. The runner waits by them, and the report states them.
+//! Finds the outages in the attempts of a probe. They decide how long the runner waits, and the report lists them.
 //!
 //! ```text
 //!   attempts   . . . x x x . x . . . . . . . . . . x . . .
@@ -61,16 +61,13 @@ pub(super) fn outages(attempts: &[Attempt], calm: Duration) -> Vec<Outage> {
             }
             (AttemptResult::Failed(error), None) => {
                 first_index = index;
-                let from = attempt.start;
-                let to = attempt.end;
-                let first_error = error.clone();
                 outages.push(Outage {
-                    from,
-                    to,
+                    from: attempt.start,
+                    to: attempt.end,
                     has_ended: false,
                     failed: 1,
                     attempts: 1,
-                    first_error,
+                    first_error: error.clone(),
                 });
             }
             (AttemptResult::Passed | AttemptResult::Skipped, Some(outage)) if !outage.has_ended => {

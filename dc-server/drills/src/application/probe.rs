@@ -18,10 +18,13 @@ use std::{ops::RangeInclusive, time::Duration};
 use primitives::duration;
 use topology::document::{self, DocumentError, DocumentSection};
 
-use crate::target::{
-    origin::ProbeAction,
-    request::{HttpRequest, NetworkRequest, Reply, quote},
-    secrets,
+use crate::{
+    target::{
+        origin::ProbeAction,
+        request::{HttpRequest, NetworkRequest, Reply, quote},
+        secrets,
+    },
+    wording::join,
 };
 
 /// Stands for the number of the record in the write of a data probe.
@@ -235,32 +238,22 @@ impl ProbeCheck {
     /// Leaves out the body, the values of headers and the arguments of a command, because any of them may be a secret.
     fn describe(&self) -> String {
         match &self.action {
-            ProbeAction::Network(NetworkRequest::Http(HttpRequest {
-                method,
-                url,
-                headers,
-                ..
-            })) => {
-                let headers = String::from_iter(
-                    headers.iter().map(|(name, _)| format!(" and the header {name}")),
-                );
-                format!("{method} {}{headers}", secrets::hide(url))
+            ProbeAction::Network(NetworkRequest::Http(request)) => {
+                let headers =
+                    request.headers.iter().map(|(name, _)| format!(" and the header {name}"));
+                format!("{} {}{}", request.method, secrets::hide(&request.url), join(headers, ""))
             }
             ProbeAction::Network(NetworkRequest::Tcp(address)) => {
                 format!("a connection to {address}")
             }
             ProbeAction::Network(NetworkRequest::Dns { name, server }) => {
-                format!(
-                    "a lookup of {name} at {}",
-                    server.as_deref().unwrap_or("the resolver of the system")
-                )
+                let server = server.as_deref().unwrap_or("the resolver of the system");
+                format!("a lookup of {name} at {server}")
             }
             ProbeAction::Command(words) => {
                 let script = words.strip_prefix(&["sh", "-c"].map(String::from)).unwrap_or(words);
-                let first = script
-                    .first()
-                    .and_then(|script| script.split_whitespace().next())
-                    .unwrap_or_default();
+                let first = script.first().and_then(|script| script.split_whitespace().next());
+                let first = first.unwrap_or_default();
                 // A script may begin with the assignment of a password.
                 if first.contains('=') {
                     "a shell command".to_owned()

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::{
     task::JoinSet,
-    time::{Instant, MissedTickBehavior, interval, sleep},
+    time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
 use topology::Datacenter;
@@ -19,7 +19,7 @@ use super::{
     records::{self, LIST_DELAY, SERIES_LEN},
 };
 use crate::{
-    drill::ProbeFailure,
+    drill::{ProbeFailure, workload::ticker},
     target::{
         down_addresses::DownAddresses,
         origin::{Origin, Place, ProbeAction},
@@ -97,7 +97,7 @@ impl Prober {
         let series =
             series.ok_or("all numbers are in use: delete the records of earlier drills")?;
         let record = records::test_record(series);
-        let written = self.execute(&self.probe.check.with_record(record), self.probe.timeout).await;
+        let written = self.execute(&self.probe.check.with_record(record)).await;
         let reply = written.map_err(|reason| format!("write: {reason}"))?;
         let mut count = lister.list().await?.remove(&record);
         if count.is_none() {
@@ -118,8 +118,7 @@ impl Prober {
 
     /// Makes attempts until `stop`, and waits for the last ones. A data probe writes the records after `series`.
     pub(super) async fn run(self: Arc<Self>, series: Option<u32>, stop: CancellationToken) {
-        let mut tick = interval(self.probe.interval);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = ticker(self.probe.interval);
         let mut pending = JoinSet::new();
         for number in 1..SERIES_LEN - 1 {
             if stop.run_until_cancelled(tick.tick()).await.is_none() {
@@ -137,7 +136,7 @@ impl Prober {
         let result = if self.origin.is_down() {
             AttemptResult::Skipped
         } else {
-            match self.execute(&check, self.probe.timeout).await {
+            match self.execute(&check).await {
                 Ok(_) => AttemptResult::Passed,
                 Err(_) if self.origin.is_down() => AttemptResult::Skipped,
                 Err(reason) => AttemptResult::Failed(reason),
@@ -148,8 +147,8 @@ impl Prober {
         attempts.insert(index, Attempt { start, end: self.start.elapsed(), record, result });
     }
 
-    async fn execute(&self, check: &ProbeCheck, within: Duration) -> Result<String, String> {
-        let reply = self.origin.perform(&check.action, within).await?;
+    async fn execute(&self, check: &ProbeCheck) -> Result<String, String> {
+        let reply = self.origin.perform(&check.action, self.probe.timeout).await?;
         if matches!(check.action, ProbeAction::Network(NetworkRequest::Dns { .. })) {
             self.down_addresses.check(&reply.text)?;
         }
@@ -181,13 +180,10 @@ impl Prober {
         self.attempts.lock().iter().filter(|attempt| attempt.start >= since).cloned().collect()
     }
 
-    /// Describes an attempt that has failed after this time.
+    /// Describes a failed attempt. `after` is how long the attempt took.
     pub(super) fn failure(&self, reason: String, after: Duration) -> ProbeFailure {
-        ProbeFailure {
-            probe: self.probe.name.clone(),
-            reason,
-            is_timeout: after >= self.probe.timeout,
-        }
+        let is_timeout = after >= self.probe.timeout;
+        ProbeFailure { probe: self.probe.name.clone(), reason, is_timeout }
     }
 
     /// Returns the last failure from a time on.

@@ -16,8 +16,8 @@ use crate::{
     drill::{
         history::SkippedStep,
         script::{
-            DrillFault, DrillScript, DrillSource, DrillStep, ExpectedState, KnownNames,
-            NodeSelection, NodeSelector, ScriptContext,
+            DrillFault, DrillScript, DrillSource, DrillStep, Expectation, ExpectedState,
+            KnownNames, NodeSelection, NodeSelector, ScriptContext,
         },
     },
     processes::faults::{FaultName, LookupEffect},
@@ -26,6 +26,7 @@ use crate::{
         origin::{Loss, Origin, Place, ProbeAction},
         request::NetworkRequest,
     },
+    wording::join,
 };
 
 /// A drill that can run on an application.
@@ -189,8 +190,10 @@ impl ApplicationDrill {
         let blind_spots =
             drill.probes.iter().filter_map(|placed| blind_spot(placed, &drill.script, layout));
         drill.warnings.extend(blind_spots);
-        drill.describe_lost_probes(layout);
-        drill.describe_lists(layout);
+        let faults = Vec::from_iter(drill.script.faults());
+        let loss = drill.loss(&faults, layout).filter(|_| drill.holds_faults());
+        drill.describe_lost_probes(loss.as_ref(), layout);
+        drill.describe_lists(loss.is_some_and(|loss| loss.is_cut));
         if request.source == DrillSource::File {
             let keys = DrillScript::federation_keys(request.text).into_iter();
             drill.actions.extend(keys.map(|key| {
@@ -201,9 +204,8 @@ impl ApplicationDrill {
     }
 
     /// Names the probes that depend on the datacenter which the faults stop.
-    fn describe_lost_probes(&mut self, layout: &ApplicationLayout) {
-        let loss = self.loss(&Vec::from_iter(self.script.faults()), layout);
-        let Some(loss) = loss.filter(|loss| !loss.is_cut && self.holds_faults()) else { return };
+    fn describe_lost_probes(&mut self, loss: Option<&Loss>, layout: &ApplicationLayout) {
+        let Some(loss) = loss.filter(|loss| !loss.is_cut) else { return };
         let is_lost = |dc: &Datacenter| loss.datacenters.contains(dc);
 
         for PlacedProbe { probe, definition, origin, dc, .. } in &self.probes {
@@ -230,16 +232,12 @@ impl ApplicationDrill {
     }
 
     /// Says who lists the records during the faults, if the usual place cannot.
-    fn describe_lists(&mut self, layout: &ApplicationLayout) {
-        let is_cut = self.holds_faults()
-            && self
-                .loss(&Vec::from_iter(self.script.faults()), layout)
-                .is_some_and(|loss| loss.is_cut);
+    fn describe_lists(&mut self, is_cut: bool) {
         for PlacedProbe { probe, list_places, .. } in &self.probes {
             let name = &probe.name;
             match list_places.as_slice() {
                 [_, stand_ins @ ..] if !stand_ins.is_empty() => {
-                    let stand_ins = Vec::from_iter(stand_ins.iter().map(ToString::to_string)).join(", ");
+                    let stand_ins = join(stand_ins, ", ");
                     self.actions.push(format!("also list the records of {name} from {stand_ins}"));
                 }
                 [only] if is_cut && only.dc.is_none() => self.actions.push(format!(
@@ -325,8 +323,12 @@ impl ApplicationDrill {
                         .map(|action| push_new(&mut self.actions, format!("{fault}: {action}")))
                         .map_err(SkipReason::Fault)
                 }
-                // The expectations of a fault are left out with it.
-                DrillStep::Expect(_) if is_fault_skipped => continue,
+                // The expectations of a fault are left out with it. A promotion is a step of its own.
+                DrillStep::Expect(Expectation { state, .. })
+                    if is_fault_skipped && !matches!(state, ExpectedState::Promoted(_)) =>
+                {
+                    continue;
+                }
                 _ => check(&step, target.layout()),
             };
             let Err(reason) = checked else {
@@ -346,16 +348,13 @@ impl ApplicationDrill {
         }
 
         if !is_possible {
-            let all =
-                self.untested_steps.iter().chain(&self.optional_steps).map(ToString::to_string);
-            return Err(StepsError::DoesNotApply(Vec::from_iter(all).join("; ")));
+            let all = self.untested_steps.iter().chain(&self.optional_steps);
+            return Err(StepsError::DoesNotApply(join(all, "; ")));
         }
         self.actions.extend(self.optional_steps.iter().map(|step| format!("left out: {step}")));
-        self.actions.extend(
-            self.untested_steps
-                .iter()
-                .map(|step| format!("cannot be run, so the drill will not pass: {step}")),
-        );
+        for step in &self.untested_steps {
+            self.actions.push(format!("cannot be run, so the drill will not pass: {step}"));
+        }
         Ok(())
     }
 
@@ -386,10 +385,8 @@ impl ApplicationDrill {
                     format!("{} from {from}", probe.name)
                 };
                 if placed.iter().any(|earlier| earlier.probe.name == name) {
-                    return Err(StepsError::Probe {
-                        probe: name,
-                        reason: "it is defined twice".to_owned(),
-                    });
+                    let reason = "it is defined twice".to_owned();
+                    return Err(StepsError::Probe { probe: name, reason });
                 }
                 let mut list_places = Vec::from_iter(named.iter().map(|(_, place)| place.clone()));
                 if list_places.is_empty() && probe.data.is_some() {
@@ -400,10 +397,9 @@ impl ApplicationDrill {
                         list_places.extend(target.stand_ins(&place));
                     }
                 }
-                let definition = probe.name.clone();
                 placed.push(PlacedProbe {
                     probe: Probe { name, ..probe.clone() },
-                    definition,
+                    definition: probe.name.clone(),
                     origin: place.origin,
                     dc: place.dc,
                     list_places,
@@ -537,14 +533,15 @@ fn names_a_node(fault: &DrillFault) -> bool {
 fn check(step: &DrillStep, layout: &ApplicationLayout) -> Result<(), SkipReason> {
     let state = match step {
         DrillStep::Run(_) | DrillStep::Inject(_) | DrillStep::Recover(_) => return Ok(()),
-        DrillStep::Promote { .. } => {
-            return Err(SkipReason::Other("the drill could not undo it".to_owned()));
-        }
         DrillStep::Observe(_) => return Err(SkipReason::NeedsClients),
         DrillStep::Expect(expectation) => &expectation.state,
     };
-    let (ExpectedState::Health(dc, _) | ExpectedState::Drain(dc, _)) = state else {
-        return Err(SkipReason::NeedsClients);
+    let dc = match state {
+        ExpectedState::Health(dc, _) | ExpectedState::Drain(dc, _) => dc,
+        ExpectedState::Promoted(_) => {
+            return Err(SkipReason::Other("the drill could not undo it".to_owned()));
+        }
+        _ => return Err(SkipReason::NeedsClients),
     };
     let members = layout.members.as_ref().and_then(|all| all.get(dc));
     if members.is_some_and(|members| members.servers.is_empty()) {

@@ -1,7 +1,8 @@
 //! Builds the report of an application's drill. A function of what was recorded.
 //!
 //! The probes decide the verdict of the application. The expectations of the drill file and the health of the datacenters are
-//! limits for Causeway. What Causeway did and predicted is only told, so that the reader sees where the time went.
+//! limits for Causeway. What Causeway did and predicted has no limit. It is only described, so that the reader sees where
+//! the time went.
 
 mod causeway;
 mod lanes;
@@ -12,15 +13,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use super::{outage::Attempt, probe::Probe, records::Listing};
 use crate::{
-    drill::{
-        history::DrillHistory,
-        script::RECOVERY_FIGURE,
-        summary::{self, RunMetadata},
-    },
-    report::{
-        DrillEvent, DrillReport, EventKind, FaultSpan, LaneState, LimitResult, Measurement,
-        StateLane,
-    },
+    drill::{history::DrillHistory, script::RECOVERY_FIGURE, summary},
+    report::{DrillReport, EventKind, FaultSpan, LaneState, LimitResult, Measurement, StateLane},
     target::{
         TargetEvent,
         evidence::{FaultEvidence, ObservedEffect},
@@ -52,9 +46,9 @@ pub(super) struct ProbeHistory {
     pub(super) last: Vec<Listing>,
 }
 
-pub fn report(metadata: RunMetadata, history: &ApplicationHistory) -> DrillReport {
+pub fn report(header: DrillReport, history: &ApplicationHistory) -> DrillReport {
     let ApplicationHistory { causeway: faults, probes, .. } = history;
-    let mut report = summary::outline(metadata, faults);
+    let mut report = summary::outline(header, faults);
     report.probes = probes.iter().map(|history| history.probe.describe()).collect();
     for probe in probes {
         outages::add(&mut report, probe, history);
@@ -69,9 +63,8 @@ pub fn report(metadata: RunMetadata, history: &ApplicationHistory) -> DrillRepor
     let changes = [lanes::detection(&report.verdicts), moves.clone()].concat();
     let has_expectation = faults.expectations.iter().any(|it| it.state.figure != RECOVERY_FIGURE);
     if probes.is_empty() && changes.is_empty() && !has_expectation {
-        let found = Measurement::Missing(
-            "the drill had no probe, and no agent noticed the faults".to_owned(),
-        );
+        let reason = "the drill had no probe, and no agent noticed the faults".to_owned();
+        let found = Measurement::Missing(reason);
         report.add_limits([LimitResult::new(
             "a probe runs during every fault",
             "at least 1",
@@ -91,13 +84,13 @@ pub fn report(metadata: RunMetadata, history: &ApplicationHistory) -> DrillRepor
     causeway::add_forecast(&mut report, faults);
     report.findings.extend(history.notes.iter().cloned());
 
-    report.timeline.extend(
-        history.events.iter().map(|(at, TargetEvent { who, what })| seen(faults, *at, who, what)),
-    );
-    report.timeline.extend(faults.faults.iter().map(|fault| DrillEvent {
-        kind: EventKind::Done,
-        ..seen(faults, fault.injected_at, "drill", &format!("in place: {}", fault.what))
-    }));
+    for (at, TargetEvent { who, what }) in &history.events {
+        report.timeline.push(faults.event(*at, EventKind::Seen, who, what));
+    }
+    for fault in &faults.faults {
+        let what = format!("in place: {}", fault.what);
+        report.timeline.push(faults.event(fault.injected_at, EventKind::Done, "drill", &what));
+    }
     report.timeline.extend(causeway::move_events(&moves));
     report.timeline.sort_by(|a, b| a.at_seconds.total_cmp(&b.at_seconds));
     report
@@ -137,23 +130,13 @@ fn add_evidence(report: &mut DrillReport, evidence: &BTreeMap<usize, FaultEviden
 /// Returns a change of a probe, of a datacenter's health or of the lookups that began during a fault.
 fn symptom(lanes: &[StateLane], fault: &FaultSpan) -> Option<String> {
     lanes.iter().find_map(|lane| {
-        let mut during = lane
-            .spans
-            .iter()
-            .filter(|it| (fault.from_seconds..fault.to_seconds).contains(&it.from_seconds));
+        let period = fault.from_seconds..fault.to_seconds;
+        let mut during = lane.spans.iter().filter(|span| period.contains(&span.from_seconds));
         let change =
             during.find(|span| matches!(span.state, LaneState::Changed | LaneState::Bad))?;
-        Some(format!(
-            "noticed as \"{}: {}\"",
-            [lane.title.as_str(), &lane.name].join(" ").trim_end(),
-            change.text
-        ))
+        let subject = format!("{} {}", lane.title, lane.name);
+        Some(format!("noticed as \"{}: {}\"", subject.trim_end(), change.text))
     })
-}
-
-fn seen(history: &DrillHistory, at: Duration, who: &str, what: &str) -> DrillEvent {
-    let at_seconds = history.seconds_since_fault(at);
-    DrillEvent { at_seconds, kind: EventKind::Seen, who: who.to_owned(), what: what.to_owned() }
 }
 
 #[cfg(test)]

@@ -27,20 +27,16 @@ impl<T: FaultTarget> Runner<'_, T, Probes<'_>> {
     /// Starts the probes, and notes since when all of them work.
     pub(super) async fn warm_up(&mut self, random: u64) -> Result<(), DrillError> {
         self.await_federation().await?;
-        // A datacenter whose lookups are still away is idle, and its loss would show nothing.
+        // A datacenter to which the lookups have not moved back is idle, so its loss would show nothing.
         let pending = self.await_lookups(RETURN_TIMEOUT).await?.pending;
         self.clients.notes.extend(pending.map(|pending| {
             format!("The drill began before all lookups had moved back after an earlier failure ({pending}).")
         }));
 
         let mut taken = Vec::new();
-        let mut has_announced_wait = false;
         for prober in self.clients.probers.clone() {
             let series = match &prober.lister {
-                Some(lister) => Some(
-                    self.try_records(&prober, lister, (&taken, random), &mut has_announced_wait)
-                        .await?,
-                ),
+                Some(lister) => Some(self.try_records(&prober, lister, &taken, random).await?),
                 None => None,
             };
             taken.extend(series);
@@ -51,18 +47,15 @@ impl<T: FaultTarget> Runner<'_, T, Probes<'_>> {
         let mut since = Duration::ZERO;
         loop {
             if let Some((at, failure)) = self.last_failure(since) {
-                self.tolerate(failure, &mut has_announced_wait)?;
+                self.tolerate(failure)?;
                 since = at + Duration::from_nanos(1);
             } else if self.clients.probers.iter().all(|it| it.has_worked_since(since)) {
                 break;
             }
             self.pause("probing before the first fault", POLL_INTERVAL).await?;
         }
-        let listers = self
-            .clients
-            .probers
-            .iter()
-            .filter_map(|prober| Some((prober, prober.lister.as_ref()?)));
+        let probers = self.clients.probers.iter();
+        let listers = probers.filter_map(|prober| Some((prober, prober.lister.as_ref()?)));
         for ((prober, lister), series) in listers.zip(taken) {
             if let Some(reason) = lister.try_stand_ins(test_record(series)).await {
                 let name = &prober.probe.name;
@@ -94,8 +87,8 @@ impl<T: FaultTarget> Runner<'_, T, Probes<'_>> {
         &mut self,
         prober: &Prober,
         lister: &Lister,
-        (taken, random): (&[u32], u64),
-        has_announced_wait: &mut bool,
+        taken: &[u32],
+        random: u64,
     ) -> Result<u32, DrillError> {
         let name = &prober.probe.name;
         self.terminal.report(&format!("writing and listing a first record of {name}"));
@@ -103,37 +96,30 @@ impl<T: FaultTarget> Runner<'_, T, Probes<'_>> {
             let began = Instant::now();
             match prober.reserve_series(lister, taken, random).await {
                 Ok(series) => return Ok(series),
-                Err(reason) => {
-                    self.tolerate(prober.failure(reason, began.elapsed()), has_announced_wait)?
-                }
+                Err(reason) => self.tolerate(prober.failure(reason, began.elapsed()))?,
             }
             self.run_for("waiting for the application", OBSERVE_MIN).await?;
         }
     }
 
     /// Returns the error for a failed probe, unless the application may still be starting.
-    fn tolerate(
-        &self,
-        failure: ProbeFailure,
-        has_announced_wait: &mut bool,
-    ) -> Result<(), DrillError> {
+    fn tolerate(&mut self, failure: ProbeFailure) -> Result<(), DrillError> {
         let rest = self.clients.layout.started_by - Instant::now();
         if rest.is_zero() {
             return Err(failure.into());
         }
         let ProbeFailure { probe, reason, .. } = failure;
-        if !std::mem::replace(has_announced_wait, true) {
+        if !std::mem::replace(&mut self.clients.has_announced_wait, true) {
             let seconds = rest.as_secs();
             self.terminal.report(&format!("{probe} fails: {reason}. The containers have just started: waiting up to {seconds} s"));
         }
         Ok(())
     }
 
-    /// Refuses to add a fault to the loss of a datacenter. Other problems may be permanent, and are only noted.
+    /// Fails if a datacenter stays lost or without a leader. Other problems may be permanent, and are only noted.
     async fn await_federation(&mut self) -> Result<(), DrillError> {
-        let mut problems = self
-            .await_health(self.clients.layout.started_by.max(Instant::now() + OBSERVE_MIN))
-            .await?;
+        let deadline = self.clients.layout.started_by.max(Instant::now() + OBSERVE_MIN);
+        let mut problems = self.await_health(deadline).await?;
         if let Some(problem) = self.broken_datacenter() {
             self.terminal
                 .report(&format!("{problem}: waiting up to {} s", REPAIR_TIMEOUT.as_secs()));

@@ -8,22 +8,13 @@ use object::{
     read::elf::{FileHeader, ProgramHeader},
 };
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Linkage {
-    Static,
-    Dynamic { linker: PathBuf },
-}
-
-/// Returns how a program is linked, or why it is invalid.
-pub fn linkage(program: &[u8]) -> Result<Linkage, &'static str> {
+/// Returns the dynamic linker of a program, or why the program is invalid. A static program has none.
+pub fn dynamic_linker(program: &[u8]) -> Result<Option<PathBuf>, &'static str> {
     if !program.starts_with(&ELFMAG) {
         return Err("is not a Linux program");
     }
-    match interpreter(program) {
-        Ok(None) => Ok(Linkage::Static),
-        Ok(Some(path)) => Ok(Linkage::Dynamic { linker: OsStr::from_bytes(path).into() }),
-        Err(_) => Err("is not a valid ELF file"),
-    }
+    let path = interpreter(program).map_err(|_| "is not a valid ELF file")?;
+    Ok(path.map(|path| OsStr::from_bytes(path).into()))
 }
 
 /// Returns the path of the dynamic linker, if a program header names one.
@@ -60,20 +51,17 @@ pub(super) mod tests {
 
     #[test]
     fn dynamic_linker_is_recognised() {
-        assert_eq!(linkage(&program(&[1, 2, 4])), Ok(Linkage::Static));
-        assert_eq!(
-            linkage(&program(&[6, 3, 1])),
-            Ok(Linkage::Dynamic { linker: "/no/ld.so".into() })
-        );
-        assert_eq!(linkage(b"#!/bin/sh\n"), Err("is not a Linux program"));
+        assert_eq!(dynamic_linker(&program(&[1, 2, 4])), Ok(None));
+        assert_eq!(dynamic_linker(&program(&[6, 3, 1])), Ok(Some("/no/ld.so".into())));
+        assert_eq!(dynamic_linker(b"#!/bin/sh\n"), Err("is not a Linux program"));
         let cut = &program(&[1, 2])[..100];
-        assert_eq!(linkage(cut), Err("is not a valid ELF file"));
+        assert_eq!(dynamic_linker(cut), Err("is not a valid ELF file"));
     }
 
     proptest! {
         #[test]
         fn arbitrary_files_are_handled(bytes: Vec<u8>) {
-            let _result = linkage(&[b"\x7fELF\x02\x01\x01", &bytes[..]].concat());
+            let _result = dynamic_linker(&[b"\x7fELF\x02\x01\x01", &bytes[..]].concat());
         }
     }
 }

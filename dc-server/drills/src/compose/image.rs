@@ -1,10 +1,6 @@
 //! The files from which Compose builds the image of a project, and the name of that image.
 
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use super::program::{self, ImageProgram, LIBRARY_DIR, ProgramError};
 use crate::{
@@ -67,12 +63,9 @@ impl ProjectImage {
         if let Some(libraries) = &self.libraries {
             replace_file(&dir.join(LIBRARIES), libraries)?;
         }
-        write_program(dir.join(PROGRAM), &self.program)
+        let path = dir.join(PROGRAM);
+        fs::write(&path, &self.program)
+            .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)))
+            .map_err(|source| ProcessesError::File { path, source })
     }
-}
-
-fn write_program(path: PathBuf, program: &[u8]) -> Result<(), ProcessesError> {
-    fs::write(&path, program)
-        .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o755)))
-        .map_err(|source| ProcessesError::File { path, source })
 }

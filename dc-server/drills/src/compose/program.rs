@@ -10,7 +10,7 @@ use std::{
     process::Command,
 };
 
-use super::elf::{self, Linkage};
+use super::elf;
 
 /// The image must have this directory in `LD_LIBRARY_PATH`.
 pub(crate) const LIBRARY_DIR: &str = "/libraries";
@@ -19,7 +19,8 @@ pub(crate) const LIBRARY_DIR: &str = "/libraries";
 pub(crate) struct ImageProgram {
     path: PathBuf,
     pub(crate) bytes: Vec<u8>,
-    linkage: Linkage,
+    /// `None` for a static program.
+    linker: Option<PathBuf>,
 }
 
 /// A file of this machine, and its path in an image.
@@ -46,14 +47,14 @@ impl ImageProgram {
     pub(crate) fn read(path: &Path) -> Result<Self, ProgramError> {
         let bytes =
             fs::read(path).map_err(|source| ProgramError::Read { path: path.into(), source })?;
-        let linkage = elf::linkage(&bytes)
+        let linker = elf::dynamic_linker(&bytes)
             .map_err(|reason| ProgramError::Invalid { path: path.into(), reason })?;
-        Ok(Self { path: path.into(), bytes, linkage })
+        Ok(Self { path: path.into(), bytes, linker })
     }
 
     /// Returns the dynamic linker and the libraries; nothing for a static program.
     pub(crate) fn libraries(&self) -> Result<Vec<ImageFile>, ProgramError> {
-        let Linkage::Dynamic { linker } = &self.linkage else { return Ok(Vec::new()) };
+        let Some(linker) = &self.linker else { return Ok(Vec::new()) };
         let error = |reason: String| ProgramError::Libraries { path: self.path.clone(), reason };
 
         // The linker would search a name without a directory among the libraries.

@@ -90,14 +90,13 @@ pub(super) fn text(layout: &FederationLayout, settings: ProjectSettings<'_>) -> 
     }
     out += "\nnetworks:\n";
     for (nth, dc) in datacenters.iter().enumerate() {
-        let _ = writeln!(
-            out,
-            "  {dc}: {{ ipam: {{ config: [{{ subnet: {} }}] }} }}",
-            subnet.datacenter(nth)
-        );
+        out += &network(dc.as_str(), &subnet.datacenter(nth));
     }
-    let _ = writeln!(out, "  wan: {{ ipam: {{ config: [{{ subnet: {} }}] }} }}", subnet.wan());
-    out
+    out + &network("wan", &subnet.wan())
+}
+
+fn network(name: &str, subnet: &str) -> String {
+    format!("  {name}: {{ ipam: {{ config: [{{ subnet: {subnet} }}] }} }}\n")
 }
 
 /// Returns the name of a node's container, host and volume.

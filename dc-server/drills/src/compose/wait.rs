@@ -10,11 +10,13 @@
 use std::time::Duration;
 
 use answers::forecast::{FailoverReport, Reason};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::{
+    drill::forecast,
     http_client::HttpClient,
     load_monitor::LoadMonitor,
+    poll::retry,
     processes::{layout::FederationLayout, progress::ProgressReporter, ready},
 };
 
@@ -50,24 +52,19 @@ pub async fn until_ready(
     let federation = async || ready::check_federation(client, layout).await;
     let start = Instant::now();
     let monitor = LoadMonitor::start();
-    if let Err(missing) = retry(FEDERATION_TIMEOUT, federation).await {
-        let is_starved = monitor.since(start).waiting_part(Duration::ZERO..FEDERATION_TIMEOUT)
-            > WAITING_PART_MAX;
-        return Err(NoAnswerError {
-            missing,
-            advice: if is_starved { STARVED } else { "Read the logs of the containers" },
-        });
+    if let Err(missing) = retry(FEDERATION_TIMEOUT, POLL_INTERVAL, federation).await {
+        let waiting_part = monitor.since(start).waiting_part(Duration::ZERO..FEDERATION_TIMEOUT);
+        let is_starved = waiting_part > WAITING_PART_MAX;
+        let advice = if is_starved { STARVED } else { "Read the logs of the containers" };
+        return Err(NoAnswerError { missing, advice });
     }
     progress.step("The federation answers.");
 
-    let services = async || match ready::check(client, layout).await {
-        (true, _) => Ok(()),
-        (false, summary) => Err(summary),
-    };
+    let services = async || ready::check(client, layout).await;
     let returns = async || check_returns(client, layout).await;
     let settled = async {
-        retry(SERVICES_TIMEOUT, services).await?;
-        retry(RETURN_TIMEOUT, returns).await
+        retry(SERVICES_TIMEOUT, POLL_INTERVAL, services).await?;
+        retry(RETURN_TIMEOUT, POLL_INTERVAL, returns).await
     };
     match settled.await {
         Ok(()) => progress.step("All services are as the plan describes them."),
@@ -91,27 +88,9 @@ async fn check_returns(client: &HttpClient, layout: &FederationLayout) -> Result
             let is_drained = caller.answers.reason == Reason::Drained;
             let pending = caller.answers.pending_return.as_ref();
             if let Some(pending) = pending.filter(|it| !it.needs_operator && !is_drained) {
-                return Err(format!(
-                    "{} in {}: {}",
-                    service.service, caller.datacenter, pending.text
-                ));
+                return Err(forecast::describe_return(service, caller, pending));
             }
         }
     }
     Ok(())
-}
-
-/// Returns the last error if the check has not passed in time.
-async fn retry(
-    timeout: Duration,
-    check: impl AsyncFn() -> Result<(), String>,
-) -> Result<(), String> {
-    let deadline = Instant::now() + timeout;
-    loop {
-        let result = check().await;
-        if result.is_ok() || Instant::now() >= deadline {
-            return result;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
 }

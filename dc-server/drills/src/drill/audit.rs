@@ -68,16 +68,16 @@ pub fn check(history: &DrillHistory) -> WriteAudit {
     let erased = erased_keys(history);
     let not_erased = |op: &&RecordedOperation| !erased.contains(&(op.to.clone(), op.key.clone()));
     for operation in &history.operations {
-        match (&operation.outcome, operation.kind.is_write()) {
-            (OperationOutcome::Done, true) => audit.acknowledged += 1,
-            (OperationOutcome::Conflict, true) if operation.kind == OperationKind::Create => {
+        let RecordedOperation { key, to, kind, outcome, .. } = operation;
+        match outcome {
+            OperationOutcome::Done if kind.is_write() => audit.acknowledged += 1,
+            OperationOutcome::Conflict if *kind == OperationKind::Create => {
                 audit.record_duplicate(format!(
-                    "{} was written twice: its only create was answered with a conflict",
-                    key_name(operation)
+                    "{key} in {to} was written twice: its only create was answered with a conflict"
                 ));
             }
-            (OperationOutcome::WrongAnswer(what), _) if not_erased(&operation) => {
-                audit.record_lost(format!("{}: {what}", key_name(operation)))
+            OperationOutcome::WrongAnswer(what) if not_erased(&operation) => {
+                audit.record_lost(format!("{key} in {to}: {what}"))
             }
             _ => (),
         }
@@ -110,18 +110,13 @@ fn erased_keys(history: &DrillHistory) -> BTreeSet<(Datacenter, Arc<str>)> {
     for fault in history.faults.iter().filter(|fault| !fault.affected.erased.is_empty()) {
         let operations = history.operations.iter().filter(|op| {
             // Client agents keep their own registrations.
-            let by_agent = matches!(op.kind, OperationKind::Register | OperationKind::Deregister);
             fault.affected.erased.contains(&op.to)
                 && op.start < fault.injected_at
-                && (!by_agent || op.via.role == NodeRole::Server)
+                && (!op.kind.is_registration() || op.via.role == NodeRole::Server)
         });
         erased.extend(operations.map(|op| (op.to.clone(), op.key.clone())));
     }
     erased
-}
-
-fn key_name(operation: &RecordedOperation) -> String {
-    format!("{} in {}", operation.key, operation.to)
 }
 
 fn check_own_keys<'a>(
@@ -132,24 +127,23 @@ fn check_own_keys<'a>(
     for operation in
         operations.filter(|op| matches!(op.kind, OperationKind::Create | OperationKind::Put))
     {
-        let name = key_name(operation);
+        let name = format!("{} in {}", operation.key, operation.to);
         let acknowledged = operation.outcome == OperationOutcome::Done;
-        match stored.get(&*operation.key) {
-            None if acknowledged => {
+        let Some(entry) = stored.get(&*operation.key) else {
+            if acknowledged {
                 audit.record_lost(format!("{name} was acknowledged, but is missing"));
             }
-            Some(stored_key) if acknowledged && stored_text(stored_key) != *operation.key => {
-                audit.record_lost(format!(
-                    "{name} was acknowledged, but has the value {:?}",
-                    stored_text(stored_key)
-                ));
-            }
-            Some(stored_key) if stored_key.modify_index != stored_key.create_index => audit
-                .record_duplicate(format!(
-                    "{name} was written once, but applied at indexes {} and {}",
-                    stored_key.create_index, stored_key.modify_index
-                )),
-            _ => (),
+            continue;
+        };
+
+        let KvEntry { create_index, modify_index, .. } = entry;
+        let value = stored_text(entry);
+        if acknowledged && value != *operation.key {
+            audit.record_lost(format!("{name} was acknowledged, but has the value {value:?}"));
+        } else if modify_index != create_index {
+            audit.record_duplicate(format!(
+                "{name} was written once, but applied at indexes {create_index} and {modify_index}"
+            ));
         }
     }
 }
@@ -160,9 +154,8 @@ fn check_registrations(
     history: &DrillHistory,
     not_erased: impl Fn(&&RecordedOperation) -> bool,
 ) {
-    let changes = history.operations.iter().filter(not_erased);
     let changes =
-        changes.filter(|op| matches!(op.kind, OperationKind::Register | OperationKind::Deregister));
+        history.operations.iter().filter(not_erased).filter(|op| op.kind.is_registration());
     let mut last: BTreeMap<_, &RecordedOperation> = BTreeMap::new();
     for change in changes {
         let known = last.entry((&change.to, &change.key)).or_insert(change);

@@ -56,13 +56,13 @@ pub fn of_node_fault(
         let is_down = |name: &String| is_new(name) || down.contains(&format!("{name}.{dc}"));
         let servers = members.servers.iter().filter(|name| is_down(name)).count();
         let left = members.servers.len() - servers;
+        let lacks_majority = left <= members.servers.len() / 2;
         let leader_down = members.leader.as_ref().is_none_or(is_down);
-        if servers > 0 && ((leader_down && !members.has_sites) || left <= members.servers.len() / 2)
-        {
+        if servers > 0 && ((leader_down && !members.has_sites) || lacks_majority) {
             affected.leaderless.insert(dc.clone(), None);
         }
         // Without a majority that has the data, acknowledged writes are lost.
-        if kind.effect == FaultEffect::Erased && left <= members.servers.len() / 2 {
+        if kind.effect == FaultEffect::Erased && lacks_majority {
             affected.erased.insert(dc.clone());
         }
         let gateways_down = !members.gateways.is_empty() && members.gateways.iter().all(is_down);
@@ -110,20 +110,18 @@ pub fn of_link_fault(
         }
     }
     for dc in senders.intersection(&receivers) {
+        let is_there = |label: &&String| datacenter_of(label) == dc.as_str();
         let smaller = if from.len() <= to.len() { from } else { to };
-        affected
-            .nodes
-            .extend(smaller.iter().filter(|label| datacenter_of(label) == dc.as_str()).cloned());
+        affected.nodes.extend(smaller.iter().filter(is_there).cloned());
+
         let members = &inventory[dc];
         let is_cut_off = |name: &&String| from.contains(&format!("{name}.{dc}"));
         if members.has_sites
             && members.servers.iter().filter(is_cut_off).count() * 2 < members.servers.len()
         {
             // Only the servers of the cut-off site lose the others, and nobody loses this datacenter.
-            affected.nodes.retain(|label| datacenter_of(label) != dc.as_str());
-            affected
-                .nodes
-                .extend(from.iter().filter(|label| datacenter_of(label) == dc.as_str()).cloned());
+            affected.nodes.retain(|label| !is_there(&label));
+            affected.nodes.extend(from.iter().filter(is_there).cloned());
             affected
                 .cut_links
                 .retain(|(one, other)| other != dc && (one != dc || senders.contains(other)));
@@ -180,7 +178,7 @@ impl InjectedFault {
         self.covers(start, end) && self.affected.nodes.iter().any(is_there)
     }
 
-    /// Whether this fault may keep an instance from the callers in a datacenter.
+    /// Whether this fault may make an instance unreachable for the callers in a datacenter.
     pub fn hides(
         &self,
         instance: &TargetInstance,

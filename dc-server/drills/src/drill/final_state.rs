@@ -1,19 +1,30 @@
 //! The state of the federation after a drill: stored keys, registrations, consistency between
 //! servers, resource usage.
 
-use std::{collections::BTreeMap, fs, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, fs, net::SocketAddr, sync::Arc, time::Duration};
 
+use answers::catalog::CatalogEntry;
+use api::drill::{KEY_PREFIX, TEST_SERVICE};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep};
 use topology::NodeRole;
 
 use crate::{
     drill::{
-        history::{FinalState, ProcessFindings},
-        observe,
+        history::{AgentEndpoint, FinalState, ProcessFindings},
         workload::DrillTargets,
     },
     http_client::HttpClient,
+    poll::retry,
     processes::{LocalFederation, control::ResourceUsage, process::LOG_FILE, proxies::ProxyLayout},
 };
+
+/// Endpoints that return the complete replicated state of a server: keys, checks and services.
+const STATE_PATHS: [&str; 3] =
+    ["/v1/kv/?recurse&stale", "/v1/health/state/any?stale", "/v1/catalog/services?stale"];
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Timeout for reading the data of a datacenter.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,13 +72,17 @@ pub async fn collect(http: &HttpClient, targets: &DrillTargets) -> FinalState {
     let mut final_state = FinalState::default();
     for dc in targets.datacenters() {
         let agents = targets.agents_serving(&dc);
-        if let Some(stored) = observe::stored_keys(http, &agents, &dc, READ_TIMEOUT).await {
+        let path = format!("/v1/kv/{KEY_PREFIX}?recurse&consistent&dc={dc}");
+        if let Some(stored) = first_answer(http, &agents, &path).await {
             final_state.stored.insert(dc.clone(), stored);
         }
-        if let Some(registered) =
-            observe::registered_instances(http, &agents, &dc, READ_TIMEOUT).await
-        {
-            final_state.registered.insert(dc, registered);
+
+        let path = format!("/v1/catalog/service/{TEST_SERVICE}?consistent&dc={dc}");
+        let instances = first_answer::<CatalogEntry>(http, &agents, &path);
+        if let Some(instances) = instances.await {
+            final_state
+                .registered
+                .insert(dc, instances.into_iter().map(|entry| entry.id).collect());
         }
     }
     final_state
@@ -76,37 +91,34 @@ pub async fn collect(http: &HttpClient, targets: &DrillTargets) -> FinalState {
 /// Checks the processes of a local federation: same data on all servers, no excessive resource
 /// usage, no problems with certificates.
 pub async fn check_processes(
-    http: &HttpClient,
     targets: &DrillTargets,
     federation: &LocalFederation,
     baseline: &UsageBaseline,
 ) -> ProcessFindings {
-    let mut processes = ProcessFindings {
-        grown: baseline.grown(&federation.usage().await),
-        ..ProcessFindings::default()
-    };
-    for proxy in &federation.layout().proxies {
+    let http = &federation.http;
+    let grown = baseline.grown(&federation.usage().await);
+
+    let mut certificate_errors = Vec::new();
+    for proxy in &federation.layout.proxies {
         let errors = match proxy.admin_addr() {
             Some(admin) => failed_verifications(http, admin).await,
-            None => certificate_errors(proxy),
+            None => certificate_warnings(proxy),
         };
-        processes
-            .certificate_errors
-            .extend(errors.iter().map(|it| format!("{}: {it}", proxy.label())));
+        certificate_errors.extend(errors.iter().map(|error| format!("{}: {error}", proxy.label())));
     }
+
+    let mut diverged = Vec::new();
     for dc in targets.datacenters() {
         let servers = targets.agents.iter().filter(|it| it.dc == dc && it.role == NodeRole::Server);
         let servers: Vec<_> = servers.cloned().collect();
-        processes
-            .diverged
-            .extend(observe::diverged_servers(http, &servers, CONVERGENCE_TIMEOUT).await);
+        diverged.extend(diverged_servers(http, &servers).await);
     }
-    processes
+    ProcessFindings { diverged, crashed: Vec::new(), grown, certificate_errors }
 }
 
 /// Returns the warnings of a proxy about certificates. Clients see only a closed connection, and the
 /// metrics of a proxy are lost when it is killed.
-fn certificate_errors(proxy: &ProxyLayout) -> Vec<String> {
+fn certificate_warnings(proxy: &ProxyLayout) -> Vec<String> {
     match fs::read(proxy.dir.join(LOG_FILE)) {
         Ok(log) => {
             let log = String::from_utf8_lossy(&log);
@@ -121,7 +133,7 @@ async fn failed_verifications(http: &HttpClient, admin: SocketAddr) -> Vec<Strin
     // A listener counts denied sources as `fail_verify_san`.
     let path = "/stats?usedonly&filter=ssl.fail_verify_error%7C%5Ecluster.*ssl.fail_verify";
     let answer = http.get(admin, path, CONVERGENCE_TIMEOUT).await;
-    match answer.map_err(|error| error.to_string()).and_then(|answer| answer.ok()) {
+    match answer.map_err(String::from).and_then(|answer| answer.ok()) {
         Ok(answer) => String::from_utf8_lossy(&answer.body).lines().map(str::to_owned).collect(),
         Err(error) => vec![format!("cannot read its statistics: {error}")],
     }
@@ -130,6 +142,50 @@ async fn failed_verifications(http: &HttpClient, admin: SocketAddr) -> Vec<Strin
 /// Whether a log line of a proxy reports a handshake that failed because of a certificate.
 pub fn is_certificate_error(line: &str) -> bool {
     line.contains(" WARN ") && line.contains("invalid certificate")
+}
+
+/// Returns the first response of any agent; an empty list for status 404, and `None` if no agent responds in time.
+async fn first_answer<T: DeserializeOwned>(
+    http: &HttpClient,
+    agents: &[Arc<AgentEndpoint>],
+    path: &str,
+) -> Option<Vec<T>> {
+    let deadline = Instant::now() + READ_TIMEOUT;
+    while Instant::now() < deadline {
+        for agent in agents {
+            let Ok(answer) = http.get(agent.http, path, ANSWER_TIMEOUT).await else { continue };
+            if answer.status.as_u16() == 404 {
+                return Some(Vec::new());
+            }
+            if answer.status.is_success() {
+                return answer.json();
+            }
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    None
+}
+
+/// Compares the data of a datacenter's servers until it is identical or the time is over. Returns
+/// the servers that differ from the first one, and where.
+async fn diverged_servers(http: &HttpClient, servers: &[Arc<AgentEndpoint>]) -> Vec<String> {
+    let compare = async || {
+        let mut diverged = Vec::new();
+        for path in STATE_PATHS {
+            let mut bodies = Vec::new();
+            for server in servers {
+                let answer = http.get(server.http, path, ANSWER_TIMEOUT).await;
+                bodies.push(answer.ok().filter(|it| it.status.is_success()).map(|it| it.body));
+            }
+            for (server, body) in servers.iter().zip(&bodies) {
+                if body.is_none() || *body != bodies[0] {
+                    diverged.push(format!("{} in {path}", server.label));
+                }
+            }
+        }
+        if diverged.is_empty() { Ok(()) } else { Err(diverged) }
+    };
+    retry(CONVERGENCE_TIMEOUT, RETRY_INTERVAL, compare).await.err().unwrap_or_default()
 }
 
 #[cfg(test)]

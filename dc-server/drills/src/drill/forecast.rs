@@ -6,16 +6,13 @@ use std::{
     time::Duration,
 };
 
-use answers::forecast::{Answers, FailoverReport, PendingReturn};
+use answers::forecast::{Answers, CallerReport, FailoverReport, PendingReturn, ServiceReport};
 use serde_json::json;
 use topology::Datacenter;
 
 use super::history::{Prediction, Predictions, RecordedForecast};
 
-/// How long lookups may take to leave a lost datacenter.
-const FAILOVER_TIME: Duration = Duration::from_secs(5);
-
-/// How long lookups are compared after the status "drained". A practice ends by itself.
+/// How long lookups are compared with the forecast once a datacenter is drained. It is short, because a practice ends by itself.
 const DRAINED_TIME: Duration = Duration::from_secs(2);
 
 /// A datacenter that a fault is about to lose or drain.
@@ -25,28 +22,11 @@ pub(crate) struct ForecastTarget {
 }
 
 impl ForecastTarget {
-    /// Returns the request for the forecast.
-    pub(crate) fn path(&self) -> String {
-        format!("/v1/federation/failover?lose={}", self.dc)
-    }
-
     /// Returns the datacenters that would answer a lookup after the fault.
     fn answering(&self, answers: &Answers) -> BTreeSet<String> {
         let drained = answers.drained.as_ref().map_or(&[][..], |drained| &drained.instances);
         let groups = if self.is_drained { drained } else { &answers.then };
         groups.iter().map(|group| group.datacenter.to_string()).collect()
-    }
-}
-
-impl RecordedForecast {
-    pub(crate) fn new(
-        target: ForecastTarget,
-        fault: usize,
-        now: Duration,
-        predictions: Result<Predictions, String>,
-    ) -> Self {
-        let due_at = if target.is_drained { Duration::MAX } else { now + FAILOVER_TIME };
-        Self { target: target.dc, fault, due: due_at..Duration::MAX, predictions }
     }
 }
 
@@ -65,8 +45,8 @@ pub(crate) fn end(forecasts: &mut [RecordedForecast], now: Duration) {
     }
 }
 
-/// Reads what a report says about the lookups of `services` in their datacenters. The callers in a lost datacenter are
-/// lost, too.
+/// Reads what a report predicts for the lookups of `services` in each of their datacenters. Callers in a lost datacenter
+/// get no prediction, because they are lost together with it.
 pub(crate) fn predictions(
     report: &FailoverReport,
     target: &ForecastTarget,
@@ -95,8 +75,16 @@ pub(crate) fn pending_return(report: &FailoverReport) -> Option<PendingReturn> {
     report.services.iter().find_map(|service| {
         service.callers.iter().find_map(|caller| {
             let pending = caller.answers.pending_return.as_ref()?;
-            let text = format!("{} in {}: {}", service.service, caller.datacenter, pending.text);
+            let text = describe_return(service, caller, pending);
             pending.incomplete.is_empty().then(|| PendingReturn { text, ..pending.clone() })
         })
     })
+}
+
+pub(crate) fn describe_return(
+    service: &ServiceReport,
+    caller: &CallerReport,
+    pending: &PendingReturn,
+) -> String {
+    format!("{} in {}: {}", service.service, caller.datacenter, pending.text)
 }

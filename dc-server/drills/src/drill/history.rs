@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use answers::{OpenEnum, kv::KvEntry, status::Health};
+use answers::{OpenEnum, agent::AgentConfig, kv::KvEntry, status::Health};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use topology::{Datacenter, NodeRole};
 
@@ -23,7 +23,7 @@ use crate::{
         workload::TargetInstance,
     },
     processes::proxies::UpstreamRoute,
-    report::LimitResult,
+    report::{DrillEvent, EventKind},
 };
 
 #[derive(Debug, Clone, Default)]
@@ -75,7 +75,7 @@ impl DrillHistory {
         self.faults.first().map_or(Duration::ZERO, |fault| fault.started_at)
     }
 
-    /// Returns when a fault was last in place or last began to be cleared.
+    /// Returns the latest time at which an injection was complete, or at which the clearing of a fault began.
     pub fn last_change(&self) -> Duration {
         let changes = self.faults.iter().map(|fault| fault.cleared_at.unwrap_or(fault.injected_at));
         changes.max().unwrap_or_default()
@@ -94,6 +94,21 @@ impl DrillHistory {
         self.faults.iter().any(|fault| fault.explains_silence(label, start, end))
     }
 
+    /// Returns the requests whose agent could respond.
+    pub(crate) fn answerable_operations(&self) -> impl Iterator<Item = &RecordedOperation> {
+        self.operations.iter().filter(|op| !self.was_unresponsive(&op.via.label, op.start, op.end))
+    }
+
+    /// Returns the lookups whose agent could respond.
+    pub(crate) fn answerable_lookups(&self) -> impl Iterator<Item = &ServiceLookup> {
+        self.lookups.iter().filter(|it| !self.was_unresponsive(&it.via.label, it.start, it.end))
+    }
+
+    pub(crate) fn proxy_calls(&self) -> impl Iterator<Item = (&UpstreamRoute, &ProxyCall)> {
+        let clients = self.proxy_clients.iter();
+        clients.flat_map(|client| client.calls.iter().map(|call| (&client.route, call)))
+    }
+
     /// Whether faults have left the callers in a datacenter no instance of a service that they can reach.
     pub fn was_unreachable(&self, service: &str, from: &Datacenter, time: Range<Duration>) -> bool {
         let all = self.instances.iter().filter(|it| *it.service == *service);
@@ -110,6 +125,12 @@ impl DrillHistory {
     /// Converts a time to seconds since the first fault.
     pub fn seconds_since_fault(&self, at: Duration) -> f64 {
         at.as_secs_f64() - self.first_fault_at().as_secs_f64()
+    }
+
+    /// Returns an entry for the timeline of the report.
+    pub(crate) fn event(&self, at: Duration, kind: EventKind, who: &str, what: &str) -> DrillEvent {
+        let at_seconds = self.seconds_since_fault(at);
+        DrillEvent { at_seconds, kind, who: who.to_owned(), what: what.to_owned() }
     }
 }
 
@@ -135,12 +156,6 @@ pub struct InjectedFault {
 pub struct SkippedStep {
     pub step: String,
     pub reason: String,
-}
-
-impl SkippedStep {
-    pub fn limit(&self) -> LimitResult {
-        LimitResult::skipped_step(&self.step, self.reason.clone())
-    }
 }
 
 /// The blast radius of a fault.
@@ -171,9 +186,9 @@ pub struct RecordedForecast {
     pub target: Datacenter,
     /// Index of the fault.
     pub fault: usize,
-    /// When lookups have to match it: from the time for the fault to take effect until the next change.
+    /// When lookups have to match the forecast: from the moment the fault should have taken effect until the faults change.
     pub due: Range<Duration>,
-    /// Or why there is no forecast.
+    /// The error says why there is no forecast.
     pub predictions: Result<Predictions, String>,
 }
 
@@ -184,8 +199,8 @@ pub type Predictions = BTreeMap<(Datacenter, Arc<str>), Prediction>;
 pub struct Prediction {
     /// The datacenters whose instances will answer.
     pub datacenters: BTreeSet<String>,
-    /// Whether others may answer instead by then: lookups are returning from an earlier fault, or go to
-    /// the nearest one, which measurements of the round-trip time decide.
+    /// Whether other datacenters may answer instead. That can happen if lookups are still moving back after an earlier
+    /// fault, or if they go to the nearest datacenter, which depends on measured round-trip times.
     pub may_change: bool,
 }
 
@@ -228,6 +243,15 @@ pub struct AgentEndpoint {
     pub dns: Option<SocketAddr>,
 }
 
+impl AgentEndpoint {
+    /// Describes the agent that has returned this configuration.
+    pub(crate) fn of(config: &AgentConfig, http: SocketAddr) -> Self {
+        let role = if config.server { NodeRole::Server } else { NodeRole::Client };
+        let label = format!("{}.{}", config.node_name, config.datacenter);
+        Self { dc: config.datacenter.clone(), label, role, http, dns: None }
+    }
+}
+
 /// A request of a client.
 #[derive(Debug, Clone)]
 pub struct RecordedOperation {
@@ -268,6 +292,11 @@ pub enum OperationKind {
 impl OperationKind {
     pub fn is_write(self) -> bool {
         !matches!(self, Self::Read | Self::ReadConsistent | Self::ReadStale)
+    }
+
+    /// Tells whether an agent handles the request without its servers.
+    pub(crate) fn is_registration(self) -> bool {
+        matches!(self, Self::Register | Self::Deregister)
     }
 
     /// Returns the kind of request as named in the report.

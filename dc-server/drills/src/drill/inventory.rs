@@ -1,14 +1,18 @@
 //! What runs in the federation of a drill.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::{SocketAddr, SocketAddrV4},
+    sync::Arc,
+    time::Duration,
+};
 
+use futures::{StreamExt, stream::FuturesUnordered};
 use topology::{NodeRole, plan::PlannedFailover};
 
 use crate::{
     drill::{
         blast_radius::FederationInventory,
         history::AgentEndpoint,
-        observe,
         script::DatacenterInventory,
         workload::{DrillTargets, TargetInstance},
     },
@@ -19,6 +23,8 @@ use crate::{
     },
 };
 
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Returns the agents and services for the clients.
 pub fn targets(layout: &FederationLayout) -> DrillTargets {
     let agents = layout.nodes.iter().map(|node| {
@@ -27,7 +33,7 @@ pub fn targets(layout: &FederationLayout) -> DrillTargets {
         let label = node.label();
         Arc::new(AgentEndpoint { dc, label, role: node.role, http: node.http(), dns })
     });
-    let services = layout.services.iter().map(|service| {
+    let services = layout.plan.services.iter().map(|service| {
         let everywhere = service.failover != PlannedFailover::None;
         let found_in = if everywhere { layout.datacenters() } else { service.datacenters.clone() };
         (service.name.as_str().into(), found_in)
@@ -44,11 +50,12 @@ pub fn targets(layout: &FederationLayout) -> DrillTargets {
         let agent = instance.agent.wan_name(&dc);
         let target = TargetInstance { dc, service, label, agent, callers };
         let outside =
-            layout.has_callers.then(|| (border::outside(instance.http()), target.clone()));
+            layout.plan.has_callers.then(|| (border::outside(instance.http()), target.clone()));
         outside.into_iter().chain([(instance.http(), target)])
     });
-    let called_by_dns = layout.services.iter().filter(|service| {
-        service.failover != PlannedFailover::None && layout.mesh.sidecar(&service.name).is_none()
+    let called_by_dns = layout.plan.services.iter().filter(|service| {
+        service.failover != PlannedFailover::None
+            && layout.plan.mesh.sidecar(&service.name).is_none()
     });
     let called_by_dns = called_by_dns.map(|service| service.name.as_str().into());
     DrillTargets {
@@ -58,7 +65,7 @@ pub fn targets(layout: &FederationLayout) -> DrillTargets {
         services: services.collect(),
         instances: instances.collect(),
         routes: layout.routes(),
-        called_by_dns: layout.has_callers.then(|| called_by_dns.collect()),
+        called_by_dns: layout.plan.has_callers.then(|| called_by_dns.collect()),
     }
 }
 
@@ -75,7 +82,7 @@ pub async fn inventory(http: &HttpClient, layout: &FederationLayout) -> Federati
         let instances = layout.instances.iter().filter(|instance| instance.dc == dc);
         let proxies = layout.proxies.iter().filter(|proxy| proxy.dc == dc);
         let members = DatacenterInventory {
-            leader: observe::leader(http, &servers).await,
+            leader: leader(http, &servers).await,
             servers: names(NodeRole::Server),
             has_sites: layout.has_sites(&dc),
             clients: names(NodeRole::Client),
@@ -87,4 +94,22 @@ pub async fn inventory(http: &HttpClient, layout: &FederationLayout) -> Federati
         inventory.insert(dc, members);
     }
     inventory
+}
+
+/// Returns the name of a datacenter's leader, found by its address.
+async fn leader(http: &HttpClient, servers: &[&NodeLayout]) -> Option<String> {
+    let requests =
+        servers.iter().map(|server| http.get(server.http(), "/v1/status/leader", READ_TIMEOUT));
+    // In parallel, because suspended servers do not respond.
+    let mut answers: FuturesUnordered<_> = requests.collect();
+    while let Some(answer) = answers.next().await {
+        let Ok(answer) = answer else { continue };
+        let text = answer.text();
+        let Ok(leader) = text.trim_matches('"').parse::<SocketAddrV4>() else { continue };
+        let mut servers = servers.iter();
+        if let Some(server) = servers.find(|it| [it.ip, it.wan].contains(leader.ip())) {
+            return Some(server.name.to_string());
+        }
+    }
+    None
 }

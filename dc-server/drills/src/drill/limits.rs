@@ -99,8 +99,15 @@ pub(super) fn expectation(history: &DrillHistory, expectation: &ExpectationResul
     }
 }
 
-fn violation(history: &DrillHistory, operation: &RecordedOperation) -> Violation {
-    (operation.start..operation.end, describe(history, operation))
+/// Returns a limit of zero failures among `count` requests. Each of the `failed` requests violates it.
+fn no_failures<'a>(
+    history: &DrillHistory,
+    wording: Wording<'_>,
+    failed: impl Iterator<Item = &'a RecordedOperation>,
+    count: usize,
+) -> LimitResult {
+    let violations = failed.map(|op| (op.start..op.end, describe(history, op)));
+    none_in_time(history, wording, violations.collect(), count)
 }
 
 fn describe(history: &DrillHistory, operation: &RecordedOperation) -> String {
@@ -121,8 +128,8 @@ fn none_of([what, failure]: Wording<'_>, found: &[String], count: usize) -> Limi
         .failing_as(failure)
 }
 
-/// The same for a limit that depends on speed. What other work has caused before the federation worked does not count. A
-/// violation without an excuse is quoted first.
+/// Like [`none_of`], for a limit that depends on speed. A violation during the warm-up does not count if other work on the
+/// machine explains it. The result prefers to quote a violation that has no such explanation.
 fn none_in_time(
     history: &DrillHistory,
     wording: Wording<'_>,
@@ -179,47 +186,37 @@ fn lost_requests(history: &DrillHistory) -> Vec<LimitResult> {
         }
     }
     let at_once = fast_error_limit(history);
-    let limit_result = |what: &str,
-                        percent: usize,
-                        limit: Duration,
-                        operations: &[&RecordedOperation]| {
-        let mut times: Vec<Duration> = operations.iter().map(|op| op.duration()).collect();
-        times.sort_unstable();
-        let duration = percentile(&times, percent);
-        let count = times.len();
-        let millis = duration.as_secs_f64() * 1000.0;
-        let slowest = operations.iter().max_by_key(|op| op.duration()).filter(|_| duration > limit);
-        let slowest = slowest.map(|op| format!("; slowest: {}", describe(history, op)));
-        let bound = match percent {
-            100 => format!("all within {}", format_seconds(limit)),
-            _ => format!("{percent} % within {} ms", limit.as_millis()),
-        };
-        let measured = format!("{millis:.1} ms, of {count}{}", slowest.unwrap_or_default());
-        // A fault may be detected before any request fails, or end before it is detected.
-        let result = LimitResult::new(what, bound, Measurement::of(duration <= limit, measured));
-        (count > 0).then(|| {
-            result
-                .failing_as("requests to a lost datacenter took too long to fail")
-                .excused_by(explain_slow(history, operations, percent, limit))
-        })
+    let undetected = ERROR_BEFORE_DETECTION + (at_once - ERROR_AFTER_DETECTION);
+    let before = error_time(history, "before", &before, 100, undetected);
+    let after = error_time(history, "after", &after, 99, at_once);
+    before.into_iter().chain(after).collect()
+}
+
+/// Returns the limit for the time in which `percent` of these requests to a lost datacenter fail. There may be no such
+/// requests: a fault may be detected before any request fails, or end before it is detected.
+fn error_time(
+    history: &DrillHistory,
+    phase: &str,
+    operations: &[&RecordedOperation],
+    percent: usize,
+    limit: Duration,
+) -> Option<LimitResult> {
+    let slowest = operations.iter().max_by_key(|op| op.duration())?;
+    let duration = percentile(operations.iter().map(|op| op.duration()).collect(), percent);
+    let mut measured =
+        format!("{:.1} ms, of {}", duration.as_secs_f64() * 1000.0, operations.len());
+    if duration > limit {
+        measured += &format!("; slowest: {}", describe(history, slowest));
+    }
+
+    let what = format!("requests to a lost datacenter fail, {phase} the loss is detected");
+    let bound = match percent {
+        100 => format!("all within {}", format_seconds(limit)),
+        _ => format!("{percent} % within {} ms", limit.as_millis()),
     };
-    [
-        limit_result(
-            "requests to a lost datacenter fail, before the loss is detected",
-            100,
-            ERROR_BEFORE_DETECTION + (at_once - ERROR_AFTER_DETECTION),
-            &before,
-        ),
-        limit_result(
-            "requests to a lost datacenter fail, after the loss is detected",
-            99,
-            at_once,
-            &after,
-        ),
-    ]
-    .into_iter()
-    .flatten()
-    .collect()
+    let result = LimitResult::new(what, bound, Measurement::of(duration <= limit, measured));
+    let cause = explain_slow(history, operations, percent, limit);
+    Some(result.failing_as("requests to a lost datacenter took too long to fail").excused_by(cause))
 }
 
 /// Returns the cause if this percentage of the requests would have met the limit without other work on the machine.
@@ -230,15 +227,12 @@ fn explain_slow(
     limit: Duration,
 ) -> Option<String> {
     let slow = operations.iter().filter(|op| op.duration() > limit);
-    let causes = Vec::from_iter(
-        slow.map(|op| history.load.explain(op.start..op.end, op.duration() - limit)),
-    );
+    let causes = slow.map(|op| history.load.explain(op.start..op.end, op.duration() - limit));
+    let causes = Vec::from_iter(causes);
+
     let unexplained = causes.iter().filter(|cause| cause.is_none()).count();
-    causes
-        .into_iter()
-        .flatten()
-        .next()
-        .filter(|_| unexplained * 100 <= operations.len() * (100 - percent))
+    let would_be_met = unexplained * 100 <= operations.len() * (100 - percent);
+    causes.into_iter().flatten().next().filter(|_| would_be_met)
 }
 
 /// Returns the limit for 99 % of the responses that involve no other server.
@@ -246,10 +240,8 @@ fn fast_error_limit(history: &DrillHistory) -> Duration {
     let is_local = |op: &&RecordedOperation| {
         op.kind == OperationKind::ReadStale && op.via.dc == op.to && op.succeeded()
     };
-    let mut times: Vec<_> =
-        history.operations.iter().filter(is_local).map(RecordedOperation::duration).collect();
-    times.sort_unstable();
-    (percentile(&times, 99) * BUSY_FACTOR).max(ERROR_AFTER_DETECTION)
+    let times = history.operations.iter().filter(is_local).map(RecordedOperation::duration);
+    (percentile(times.collect(), 99) * BUSY_FACTOR).max(ERROR_AFTER_DETECTION)
 }
 
 /// Whether the agent considered the datacenter lost during the whole request. A datacenter whose
@@ -293,10 +285,11 @@ fn waits_behind_detour(history: &DrillHistory, operation: &RecordedOperation) ->
     history.faults.iter().any(|it| it.affects(to, *start, *end)) && had_detour(history, operation)
 }
 
-/// Returns the nearest-rank percentile of sorted durations.
-pub(super) fn percentile(sorted: &[Duration], percent: usize) -> Duration {
-    let nth = (sorted.len() * percent).div_ceil(100).max(1) - 1;
-    sorted.get(nth).copied().unwrap_or_default()
+/// Returns the nearest-rank percentile; zero if there are no durations.
+pub(super) fn percentile(mut times: Vec<Duration>, percent: usize) -> Duration {
+    times.sort_unstable();
+    let nth = (times.len() * percent).div_ceil(100).max(1) - 1;
+    times.get(nth).copied().unwrap_or_default()
 }
 
 fn no_unaffected_failures(history: &DrillHistory) -> LimitResult {
@@ -308,56 +301,40 @@ fn no_unaffected_failures(history: &DrillHistory) -> LimitResult {
     });
     let wording =
         ["no requests to unaffected targets fail", "requests to unaffected targets failed"];
-    none_in_time(
-        history,
-        wording,
-        failed.map(|op| violation(history, op)).collect(),
-        history.operations.len(),
-    )
+    no_failures(history, wording, failed, history.operations.len())
 }
 
 fn no_missing_answers(history: &DrillHistory) -> LimitResult {
-    let unanswered = history.operations.iter().filter(|op| {
-        matches!(op.outcome, OperationOutcome::NoAnswer(_))
-            && !history.was_unresponsive(&op.via.label, op.start, op.end)
-    });
+    let answerable = history.answerable_operations();
+    let unanswered = answerable.filter(|op| matches!(op.outcome, OperationOutcome::NoAnswer(_)));
     let wording = ["no request remains unanswered", "requests got no response"];
-    none_in_time(
-        history,
-        wording,
-        unanswered.map(|op| violation(history, op)).collect(),
-        history.operations.len(),
-    )
+    no_failures(history, wording, unanswered, history.operations.len())
 }
 
-/// Returns the lookups that the agent could answer.
-fn answerable_lookups(history: &DrillHistory) -> impl Iterator<Item = &ServiceLookup> {
-    let lookups = history.lookups.iter();
-    lookups.filter(|it| !history.was_unresponsive(&it.via.label, it.start, it.end))
+/// Names a lookup in a violation, after its service or an instance that it has returned.
+fn describe_lookup(history: &DrillHistory, subject: &str, lookup: &ServiceLookup) -> String {
+    let at = history.seconds_since_fault(lookup.start);
+    format!("{subject} over {} via {} at {at:.1} s", lookup.method, lookup.via.label)
 }
 
 fn no_failed_lookups(history: &DrillHistory) -> LimitResult {
-    let failed = answerable_lookups(history).filter_map(|it| {
+    let failed = history.answerable_lookups().filter_map(|it| {
         let details = match &it.result {
             LookupResult::Instances { .. } => return None,
             _ if history.was_unreachable(&it.service, &it.via.dc, it.start..it.end) => return None,
             LookupResult::NoInstances => "no instances",
             LookupResult::Failed(reason) => reason,
         };
-        let at = history.seconds_since_fault(it.start);
-        let text = format!(
-            "{} over {} via {} at {at:.1} s: {details}",
-            it.service, it.method, it.via.label
-        );
-        Some((it.start..it.end, text))
+        let lookup = describe_lookup(history, &it.service, it);
+        Some((it.start..it.end, format!("{lookup}: {details}")))
     });
     let wording = ["no service lookup fails", "service lookups failed"];
-    none_in_time(history, wording, failed.collect(), answerable_lookups(history).count())
+    none_in_time(history, wording, failed.collect(), history.answerable_lookups().count())
 }
 
 fn no_dead_instances(history: &DrillHistory) -> LimitResult {
     let mut found = Vec::new();
-    for lookup in answerable_lookups(history) {
+    for lookup in history.answerable_lookups() {
         let LookupResult::Instances { labels, .. } = &lookup.result else { continue };
         // Without a reachable instance, callers get the last known ones as the last resort.
         if history.was_unreachable(&lookup.service, &lookup.via.dc, lookup.start..lookup.end) {
@@ -372,22 +349,13 @@ fn no_dead_instances(history: &DrillHistory) -> LimitResult {
             })
         };
         if let Some(dead) = labels.iter().find(is_dead) {
-            let at = history.seconds_since_fault(lookup.start);
-            let text =
-                format!("{dead} over {} via {} at {at:.1} s", lookup.method, lookup.via.label);
-            found.push((lookup.start..lookup.end, text));
+            found.push((lookup.start..lookup.end, describe_lookup(history, dead, lookup)));
         }
     }
-    let what = format!(
-        "no lookup returns an instance that has been down for {}",
-        format_seconds(DEAD_INSTANCE_MAX)
-    );
-    none_in_time(
-        history,
-        [&what, "lookups returned an instance that was down"],
-        found,
-        answerable_lookups(history).count(),
-    )
+    let time = format_seconds(DEAD_INSTANCE_MAX);
+    let what = format!("no lookup returns an instance that has been down for {time}");
+    let wording = [&what, "lookups returned an instance that was down"];
+    none_in_time(history, wording, found, history.answerable_lookups().count())
 }
 
 fn no_false_loss(history: &DrillHistory) -> LimitResult {
@@ -399,10 +367,8 @@ fn no_false_loss(history: &DrillHistory) -> LimitResult {
         })
     });
     let details = unfounded.map(|HealthObservation { at, server, of, .. }| {
-        (
-            *at..*at,
-            format!("{of} according to {server} at {:.1} s", history.seconds_since_fault(*at)),
-        )
+        let seconds = history.seconds_since_fault(*at);
+        (*at..*at, format!("{of} according to {server} at {seconds:.1} s"))
     });
     let wording =
         ["no reachable datacenter is marked as lost", "a reachable datacenter was marked as lost"];
@@ -453,25 +419,18 @@ fn final_state_limits(history: &DrillHistory, audit: &WriteAudit) -> Vec<LimitRe
         unfollowed_primary.as_ref().map(|others| zero_limit(primary, others)),
         processes.as_ref().map(|processes| zero_limit(data, &processes.diverged)),
     ];
-    let mut results = Vec::from_iter(
-        converged.into_iter().flatten().map(|limit| limit.excused_by(history.explain_end())),
-    );
+    let excuse = |limit: LimitResult| limit.excused_by(history.explain_end());
+    let mut results = Vec::from_iter(converged.into_iter().flatten().map(excuse));
 
     if let Some(missing) = missing_config_entries {
-        results.push(zero_limit(
-            ["no configuration entry is lost", "configuration entries were lost"],
-            missing,
-        ));
+        let entries = ["no configuration entry is lost", "configuration entries were lost"];
+        results.push(zero_limit(entries, missing));
     }
     if let Some(ProcessFindings { crashed, grown, .. }) = processes {
-        results.push(zero_limit(
-            ["no process exits unexpectedly", "processes exited unexpectedly"],
-            crashed,
-        ));
-        results.push(zero_limit(
-            ["no process leaks memory or open files", "processes leak memory or open files"],
-            grown,
-        ));
+        let exits = ["no process exits unexpectedly", "processes exited unexpectedly"];
+        let leaks =
+            ["no process leaks memory or open files", "processes leak memory or open files"];
+        results.extend([zero_limit(exits, crashed), zero_limit(leaks, grown)]);
     }
     results
 }

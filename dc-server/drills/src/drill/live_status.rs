@@ -15,8 +15,7 @@ use parking_lot::Mutex;
 use topology::Datacenter;
 
 use crate::drill::history::{
-    AgentEndpoint, LockHolding, LookupMethod, OperationKind, OperationOutcome, RecordedOperation,
-    ServiceLookup,
+    AgentEndpoint, LockHolding, LookupMethod, OperationOutcome, RecordedOperation, ServiceLookup,
 };
 
 /// Request counters of a datacenter.
@@ -82,10 +81,8 @@ impl LiveStatus {
             *self.last_failure.lock() = Some((operation.end, what));
         }
         // An agent accepts registrations without its servers.
-        let is_local =
-            matches!(operation.kind, OperationKind::Register | OperationKind::Deregister);
-        let is_written =
-            operation.kind.is_write() && !is_local && operation.outcome == OperationOutcome::Done;
+        let needs_leader = operation.kind.is_write() && !operation.kind.is_registration();
+        let is_written = needs_leader && operation.outcome == OperationOutcome::Done;
         if is_written && micros(operation.start) > self.last_change.load(Ordering::Relaxed) {
             counts.first_write.fetch_min(micros(operation.end), Ordering::Relaxed);
         }
@@ -146,10 +143,8 @@ impl LiveStatus {
 
     pub fn record_lookup(&self, lookup: &ServiceLookup) {
         if !lookup.reached_instance() {
-            let what = format!(
-                "a lookup of {} via {} has reached no instance",
-                lookup.service, lookup.via.label
-            );
+            let ServiceLookup { service, via, .. } = lookup;
+            let what = format!("a lookup of {service} via {} has reached no instance", via.label);
             *self.last_failure.lock() = Some((lookup.end, what));
         }
         let key = (lookup.via.label.clone(), lookup.service.clone(), lookup.method);

@@ -61,6 +61,15 @@ impl MachineLoad {
         })
     }
 
+    /// Returns the last cause if other work explains each of these periods with its excess.
+    pub(crate) fn explain_each(
+        &self,
+        violations: impl Iterator<Item = (Range<Duration>, Duration)>,
+    ) -> Option<String> {
+        let causes = violations.map(|(period, excess)| self.explain(period, excess));
+        causes.collect::<Option<Vec<_>>>()?.pop()
+    }
+
     /// Returns the cause if other work has taken half of all measured time.
     pub fn explain_all(&self) -> Option<String> {
         let measured: Duration = self.samples.iter().map(LoadSample::length).sum();
@@ -99,15 +108,10 @@ impl LoadSample {
     fn stall(&self) -> Option<(Duration, &'static str)> {
         let Self { processor, disk, .. } = self;
         let is_disk_taken = disk.others > BUSY_DISK_BYTES.max(disk.own * JOURNAL_FACTOR);
-        let caused_by_others = [
-            (processor.others > processor.own).then_some((processor.longest_wait, "a processor")),
-            is_disk_taken.then_some((disk.longest_wait, "the disk")),
-        ];
-        caused_by_others
-            .into_iter()
-            .flatten()
-            .max()
-            .filter(|(wait, _)| *wait >= self.length() / STALLED_PART)
+        let for_processor =
+            (processor.others > processor.own).then_some((processor.longest_wait, "a processor"));
+        let for_disk = is_disk_taken.then_some((disk.longest_wait, "the disk"));
+        for_processor.max(for_disk).filter(|(wait, _)| *wait >= self.length() / STALLED_PART)
     }
 }
 

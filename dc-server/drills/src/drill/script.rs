@@ -47,7 +47,7 @@ use topology::{
     plan::{self, INSTANCES_MAX, TopologyPlan},
 };
 
-use crate::{drill::history::SkippedStep, processes::faults::FaultKind};
+use crate::{drill::history::SkippedStep, processes::faults::FaultKind, wording::join};
 
 pub(crate) use self::description::RECOVERY_FIGURE;
 pub use self::{
@@ -73,6 +73,9 @@ const APPLICATION_RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Log entries between two snapshots. The clients write this many in about ten seconds, so servers that
 /// restart open a snapshot, and those that were away for longer receive one.
 const SNAPSHOT_THRESHOLD: u32 = 256;
+
+const ROOT_KEYS: [&str; 8] =
+    ["about", "plan", "instances", "recovery", "each_site", "callers", "step", "probe"];
 
 /// Built-in drills: name and text, in the order of `causeway drill all`.
 const EMBEDDED: [(&str, &str); 40] = [
@@ -135,18 +138,12 @@ pub enum DrillStep {
     /// Keeps the clients running.
     Run(Duration),
     Inject(DrillFault),
-    /// Waits for a state, and checks the time against a limit.
+    /// Waits for a state, and checks the time against a limit. For [`ExpectedState::Promoted`], it first promotes the datacenter.
     Expect(Expectation),
     /// Keeps the clients running, and checks what the callers of a datacenter experience meanwhile.
     Observe(CallerLimits),
     /// Clears one kind of fault; `None`: all.
     Recover(Option<&'static FaultKind>),
-    /// Promotes a datacenter to the primary one. It has to accept configuration entries within a
-    /// time limit.
-    Promote {
-        dc: Datacenter,
-        within: Duration,
-    },
 }
 
 /// A state that must be reached within a time limit, counted from the last change of the faults.
@@ -179,8 +176,8 @@ pub enum ExpectedState {
     LeavesRenewed,
 }
 
-/// Who wrote the steps of a drill. Only the user's own steps must all run: the other drills serve many plans and
-/// applications, and leave out what a particular one does not have.
+/// Who wrote the steps of a drill. All steps of a user's file must run. Built-in and random drills are written for many plans
+/// and applications, so they leave out the steps that do not apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DrillSource {
     BuiltIn,
@@ -245,10 +242,8 @@ impl<'a> ScriptContext<'a> {
             return Datacenter::new(name).map_err(|error| error.to_string());
         }
         let known = || self.plan.datacenters.iter().map(|planned| &planned.name);
-        known().find(|dc| dc.as_str() == name).cloned().ok_or_else(|| {
-            let all: Vec<&str> = known().map(Datacenter::as_str).collect();
-            format!("unknown datacenter {name:?}; available: {}", all.join(", "))
-        })
+        let unknown = || format!("unknown datacenter {name:?}; available: {}", join(known(), ", "));
+        known().find(|dc| dc.as_str() == name).cloned().ok_or_else(unknown)
     }
 }
 
@@ -314,16 +309,7 @@ impl DrillScript {
         context: ScriptContext<'_>,
     ) -> Result<Self, DocumentError> {
         document::read(text, |root| {
-            root.check_keys(&[
-                "about",
-                "plan",
-                "instances",
-                "recovery",
-                "each_site",
-                "callers",
-                "step",
-                "probe",
-            ])?;
+            root.check_keys(&ROOT_KEYS)?;
             let is_application = !matches!(context.names, KnownNames::Plan);
             if root.has("probe") && !is_application {
                 let reason = "probes need -compose=FILE, or -against with -inject and -clear";
@@ -337,9 +323,8 @@ impl DrillScript {
             let targets = match (root.flag("each_site")?, context.plan.stretched()) {
                 (true, Some(stretched)) => stretched.sites.iter().collect(),
                 (true, None) => {
-                    return Err(
-                        root.error("each_site", "the plan has no sites: use the plan global")
-                    );
+                    let reason = "the plan has no sites: use the plan global";
+                    return Err(root.error("each_site", reason));
                 }
                 _ => BTreeSet::from([context.dc]),
             };
@@ -348,26 +333,17 @@ impl DrillScript {
             });
             let steps = steps.collect::<Result<Vec<_>, _>>()?;
             if !steps.iter().any(|step| matches!(step, DrillStep::Inject(_))) {
-                let hint = if root.has("probe") {
-                    ", or pass the file to a drill with -probes"
-                } else {
-                    ""
-                };
-                return Err(
-                    root.error("step", format!("no fault: add a [[step]] with break{hint}"))
-                );
+                let mut reason = "no fault: add a [[step]] with break".to_owned();
+                if root.has("probe") {
+                    reason += ", or pass the file to a drill with -probes";
+                }
+                return Err(root.error("step", reason));
             }
-            let recovery = root.duration("recovery", DURATIONS)?;
-            Ok(Self {
-                name: name.to_owned(),
-                about: root.text("about")?.to_owned(),
-                steps,
-                recovery: recovery.unwrap_or(if is_application {
-                    APPLICATION_RECOVERY_TIMEOUT
-                } else {
-                    RECOVERY_TIMEOUT
-                }),
-            })
+            let default =
+                if is_application { APPLICATION_RECOVERY_TIMEOUT } else { RECOVERY_TIMEOUT };
+            let recovery = root.duration("recovery", DURATIONS)?.unwrap_or(default);
+            let about = root.text("about")?.to_owned();
+            Ok(Self { name: name.to_owned(), about, steps, recovery })
         })
     }
 
@@ -375,16 +351,14 @@ impl DrillScript {
     pub fn fit_to_plan(&mut self, plan: &TopologyPlan) -> Vec<SkippedStep> {
         let mut skipped = Vec::new();
         self.steps.retain(|step| {
-            let reason =
-                match step {
-                    DrillStep::Promote { .. } if plan.primary.is_none() => {
-                        "the plan has no primary datacenter"
-                    }
-                    DrillStep::Expect(Expectation {
-                        state: ExpectedState::LeavesRenewed, ..
-                    }) if plan.mesh.is_empty() => "the plan has no sidecars",
-                    _ => return true,
-                };
+            let DrillStep::Expect(Expectation { state, .. }) = step else { return true };
+            let reason = match state {
+                ExpectedState::Promoted(_) if plan.primary.is_none() => {
+                    "the plan has no primary datacenter"
+                }
+                ExpectedState::LeavesRenewed if plan.mesh.is_empty() => "the plan has no sidecars",
+                _ => return true,
+            };
             skipped.push(SkippedStep { step: step.to_string(), reason: reason.to_owned() });
             false
         });
@@ -426,7 +400,8 @@ impl DrillStep {
             ["promote"] => {
                 section.check_keys(&["promote", "within"])?;
                 let dc = context.datacenter(section, "promote")?;
-                Ok(Self::Promote { dc, within: time_limit(section)? })
+                let state = ExpectedState::Promoted(dc);
+                Ok(Self::Expect(Expectation { state, within: time_limit(section)? }))
             }
             _ => Err(section.error(
                 "run",
@@ -441,13 +416,13 @@ impl fmt::Display for DrillStep {
         match self {
             Self::Run(time) => write!(f, "run for {}", primitives::duration::format(*time)),
             Self::Inject(fault) => write!(f, "{fault}"),
-            Self::Expect(expectation) => {
-                write!(f, "expect that {}", expectation.state.describe().what)
-            }
+            Self::Expect(Expectation { state, .. }) => match state {
+                ExpectedState::Promoted(dc) => write!(f, "promote {dc}"),
+                _ => write!(f, "expect that {}", state.describe().what),
+            },
             Self::Observe(limits) => write!(f, "observe the callers in {}", limits.callers),
             Self::Recover(Some(kind)) => write!(f, "recover {kind}"),
             Self::Recover(None) => f.write_str("recover all"),
-            Self::Promote { dc, .. } => write!(f, "promote {dc}"),
         }
     }
 }
@@ -463,10 +438,6 @@ const HEALTH_VALUES: [Health; 8] = [
     Health::Slow,
     Health::Lagging,
 ];
-
-fn join_names(values: &[Health], separator: &str) -> String {
-    Vec::from_iter(values.iter().copied().map(Health::as_str)).join(separator)
-}
 
 impl Expectation {
     fn parse(
@@ -492,7 +463,7 @@ impl Expectation {
                     Health::from_name(name).filter(|health| HEALTH_VALUES.contains(health))
                 };
                 if let Some(other) = states.iter().find(|name| parse(name).is_none()) {
-                    let all = join_names(&HEALTH_VALUES, ", ");
+                    let all = join(HEALTH_VALUES.map(Health::as_str), ", ");
                     let reason = format!(
                         "unknown state {other:?}; available: served, writes, entries, locks, drained, returned, renewed, blocked, moved-back, {all}"
                     );

@@ -13,8 +13,9 @@ use crate::{
     drill::{
         audit,
         history::{
-            DrillHistory, HealthObservation, LockEndReason, LookupMethod, LookupResult,
-            OperationOutcome, ProxyCall, RecordedOperation, ServiceLookup, SkippedStep,
+            DrillHistory, ExpectationResult, HealthObservation, InjectedFault, LockEndReason,
+            LookupMethod, LookupResult, OperationOutcome, ProxyCall, RecordedOperation,
+            ServiceLookup,
         },
         limits,
     },
@@ -23,89 +24,59 @@ use crate::{
         COMPLETION_LIMIT, DrillEvent, DrillReport, EventKind, FaultSpan, HealthSpan, LimitResult,
         Measurement, RequestSeries,
     },
+    wording::excerpt,
 };
 
 /// Maximum length of error messages on the timeline, in characters.
 const ERROR_LEN_MAX: usize = 160;
 
-/// Report data that is not part of the history.
-#[derive(Debug, Clone, Default)]
-pub struct RunMetadata {
-    pub drill: String,
-    pub about: String,
-    /// The plan, or the address of an external federation.
-    pub plan: String,
-    /// Size of the federation, in a sentence.
-    pub environment: String,
-    /// RFC 3339.
-    pub began: String,
-    pub operator: String,
-    pub revision: String,
-    pub seed: u64,
-}
-
-/// Evaluates a history and summarises it.
-pub fn report(metadata: RunMetadata, history: &DrillHistory) -> DrillReport {
+/// Evaluates a history and summarises it. `header` is a report that only says who ran which drill, and on what.
+pub fn report(header: DrillReport, history: &DrillHistory) -> DrillReport {
     let audit = audit::check(history);
-    let mut report = DrillReport {
-        figures: figures(history),
-        series: series(history),
-        ..outline(metadata, history)
-    };
+    let mut report = outline(header, history);
+    report.figures = figures(history);
+    report.series = series(history);
+
     // Only the drill of an application tells two kinds of limits apart.
-    report.add_limits(
-        step_limits(history)
-            .map(|limit| LimitResult { is_about_causeway: false, ..limit })
-            .chain(limits::evaluate(history, &audit)),
-    );
+    let steps = step_limits(history).map(|limit| LimitResult { is_about_causeway: false, ..limit });
+    report.add_limits(steps.chain(limits::evaluate(history, &audit)));
     report.findings = audit.findings;
     report
 }
 
 /// Returns the report of a drill that has ended without a result. It replaces the files of an earlier run, which CI
 /// would otherwise read. `cause` says how other work on the machine explains that.
-pub fn without_result(metadata: RunMetadata, reason: String, cause: Option<String>) -> DrillReport {
-    let mut report = outline(metadata, &DrillHistory::default());
-    report
-        .add_limits([LimitResult::new(COMPLETION_LIMIT, "runs", Measurement::Missing(reason))
-            .excused_by(cause)]);
+pub fn without_result(header: DrillReport, reason: String, cause: Option<String>) -> DrillReport {
+    let mut report = outline(header, &DrillHistory::default());
+    let completion = LimitResult::new(COMPLETION_LIMIT, "runs", Measurement::Missing(reason));
+    report.add_limits([completion.excused_by(cause)]);
     report
 }
 
 /// Returns the results of the expectations, and of the steps that could not be run.
 pub(crate) fn step_limits(history: &DrillHistory) -> impl Iterator<Item = LimitResult> {
-    let skipped = history.skipped_steps.iter().map(SkippedStep::limit);
-    history
-        .expectations
-        .iter()
-        .map(|expectation| limits::expectation(history, expectation))
-        .chain(skipped)
+    let expected = history.expectations.iter().map(|result| limits::expectation(history, result));
+    let skipped = history.skipped_steps.iter();
+    expected.chain(
+        skipped.map(|skipped| LimitResult::skipped_step(&skipped.step, skipped.reason.clone())),
+    )
 }
 
 /// Returns what does not depend on the clients of the drill: the faults and the health. It has no limits yet.
-pub(crate) fn outline(metadata: RunMetadata, history: &DrillHistory) -> DrillReport {
+pub(crate) fn outline(header: DrillReport, history: &DrillHistory) -> DrillReport {
     let faults = history.faults.iter().map(|fault| FaultSpan {
         from_seconds: history.seconds_since_fault(fault.started_at),
         to_seconds: history.seconds_since_fault(fault.cleared_at.unwrap_or(history.ended)),
         what: fault.what.clone(),
         ..FaultSpan::default()
     });
-    let RunMetadata { drill, about, plan, environment, began, operator, revision, seed } = metadata;
     DrillReport {
-        drill,
-        about,
-        plan,
-        environment,
-        began,
         version: VERSION.to_owned(),
-        operator,
-        revision,
-        seed,
         figures: common_figures(history),
         timeline: timeline(history),
         faults: faults.collect(),
         verdicts: verdicts(history),
-        ..DrillReport::default()
+        ..header
     }
 }
 
@@ -113,10 +84,9 @@ fn common_figures(history: &DrillHistory) -> BTreeMap<String, f64> {
     let mut figures: BTreeMap<String, f64> = BTreeMap::new();
     figures.extend(history.rate.map(|rate| ("operations_per_second".to_owned(), rate.into())));
     let stalled = history.load.stalled_time();
-    figures.extend(
-        (!stalled.is_zero())
-            .then(|| ("stalled_by_other_work_seconds".to_owned(), stalled.as_secs_f64())),
-    );
+    if !stalled.is_zero() {
+        figures.insert("stalled_by_other_work_seconds".to_owned(), stalled.as_secs_f64());
+    }
     for expectation in &history.expectations {
         if let Some(met_at) = expectation.met_at {
             let duration = met_at.saturating_sub(expectation.since).as_secs_f64();
@@ -133,19 +103,15 @@ fn figures(history: &DrillHistory) -> BTreeMap<String, f64> {
     let mut count = |name: String, failed: bool| {
         *figures.entry(name).or_default() += f64::from(u8::from(failed));
     };
-    for op in history.operations.iter().filter(|op| op.end >= first_fault) {
-        if !history.was_unresponsive(&op.via.label, op.start, op.end) {
-            count(format!("failed_{}", op.kind.series()), !op.succeeded());
-        }
+    for op in history.answerable_operations().filter(|op| op.end >= first_fault) {
+        count(format!("failed_{}", op.kind.series()), !op.succeeded());
     }
-    for lookup in history.lookups.iter().filter(|lookup| lookup.end >= first_fault) {
-        if !history.was_unresponsive(&lookup.via.label, lookup.start, lookup.end) {
-            let failed = !matches!(lookup.result, LookupResult::Instances { .. });
-            count(format!("failed_{}", series_kind(lookup)), failed);
-            let unanswered =
-                matches!(lookup.result, LookupResult::Instances { answered: Some(false), .. });
-            count("failed_call".to_owned(), unanswered);
-        }
+    for lookup in history.answerable_lookups().filter(|lookup| lookup.end >= first_fault) {
+        let failed = !matches!(lookup.result, LookupResult::Instances { .. });
+        count(format!("failed_{}", series_kind(lookup)), failed);
+        let unanswered =
+            matches!(lookup.result, LookupResult::Instances { answered: Some(false), .. });
+        count("failed_call".to_owned(), unanswered);
     }
     for (route, call) in allowed_calls(history).filter(|(_, call)| call.end >= first_fault) {
         if !history.was_unresponsive(&route.sidecar, call.start, call.end) {
@@ -165,18 +131,15 @@ fn figures(history: &DrillHistory) -> BTreeMap<String, f64> {
 
 /// Returns the requests through proxies that the intentions allow.
 fn allowed_calls(history: &DrillHistory) -> impl Iterator<Item = (&UpstreamRoute, &ProxyCall)> {
-    let allowed = history.proxy_clients.iter().filter(|client| client.route.is_allowed);
-    allowed.flat_map(|client| client.calls.iter().map(|call| (&client.route, call)))
+    history.proxy_calls().filter(|(route, _)| route.is_allowed)
 }
 
 /// Returns the longest time in which a client reached no instance of a service.
 fn longest_service_outage(history: &DrillHistory) -> Duration {
     let mut by_client: BTreeMap<_, Vec<&ServiceLookup>> = BTreeMap::new();
-    for lookup in &history.lookups {
-        if !history.was_unresponsive(&lookup.via.label, lookup.start, lookup.end) {
-            let client = (&lookup.via.label, &lookup.service, lookup.method);
-            by_client.entry(client).or_default().push(lookup);
-        }
+    for lookup in history.answerable_lookups() {
+        let client = (&lookup.via.label, &lookup.service, lookup.method);
+        by_client.entry(client).or_default().push(lookup);
     }
     let mut longest = Duration::ZERO;
     for lookups in by_client.values_mut() {
@@ -204,49 +167,36 @@ fn series_kind(lookup: &ServiceLookup) -> &'static str {
 
 fn timeline(history: &DrillHistory) -> Vec<DrillEvent> {
     let mut events = Vec::new();
-    let mut add = |at: Duration, kind, who: &str, what: String| {
-        let at_seconds = history.seconds_since_fault(at);
-        events.push(DrillEvent { at_seconds, kind, who: who.to_owned(), what });
-    };
-    for fault in &history.faults {
-        add(fault.started_at, EventKind::Done, "drill", fault.what.clone());
-        for pause in &fault.pauses {
-            add(pause.start, EventKind::Done, "drill", format!("paused: {}", fault.what));
-            add(pause.end, EventKind::Done, "drill", format!("resumed: {}", fault.what));
+    let done = |at, what: &str| history.event(at, EventKind::Done, "drill", what);
+    for InjectedFault { what, started_at, pauses, cleared_at, .. } in &history.faults {
+        events.push(done(*started_at, what));
+        for pause in pauses {
+            events.push(done(pause.start, &format!("paused: {what}")));
+            events.push(done(pause.end, &format!("resumed: {what}")));
         }
-        if let Some(cleared_at) = fault.cleared_at {
-            add(cleared_at, EventKind::Done, "drill", format!("cleared: {}", fault.what));
-        }
+        events.extend(cleared_at.map(|at| done(at, &format!("cleared: {what}"))));
     }
-    for expectation in &history.expectations {
-        if let Some(met_at) = expectation.met_at {
-            add(met_at, EventKind::Seen, "clients", expectation.state.what.clone());
-        }
+    for ExpectationResult { state, met_at, .. } in &history.expectations {
+        events.extend(met_at.map(|at| history.event(at, EventKind::Seen, "clients", &state.what)));
     }
-    for (at, who, what) in lock_changes(history) {
-        add(at, EventKind::Seen, who, what);
+
+    let seen = [lock_changes(history), upstream_changes(history), error_transitions(history)];
+    for (at, who, what) in seen.concat() {
+        events.push(history.event(at, EventKind::Seen, &who, &what));
     }
-    for (at, who, what) in upstream_changes(history) {
-        add(at, EventKind::Seen, who, what);
-    }
-    for (at, who, what) in error_transitions(history) {
-        add(at, EventKind::Seen, &who, what);
-    }
-    for (at, who, what) in health_decisions(history) {
-        add(at, EventKind::Decided, &who, what);
-    }
+    events.extend(health_decisions(history));
     events.sort_by(|a, b| a.at_seconds.total_cmp(&b.at_seconds));
     events
 }
 
 /// Returns when clients acquired locks and had to stop using them, after the first fault.
-fn lock_changes(history: &DrillHistory) -> Vec<(Duration, &str, String)> {
+fn lock_changes(history: &DrillHistory) -> Vec<(Duration, String, String)> {
     let mut changes = Vec::new();
     for holding in &history.locks {
-        let who = holding.via.label.as_str();
+        let who = holding.via.label.clone();
         let lock = holding.lock_name();
         let acquired = format!("acquired {lock}, fencing number {}", holding.fence);
-        changes.push((holding.start, who, acquired));
+        changes.push((holding.start, who.clone(), acquired));
         let reason = match holding.end_reason {
             LockEndReason::Stopped => continue,
             LockEndReason::NotRenewed => "could not renew its session",
@@ -259,7 +209,7 @@ fn lock_changes(history: &DrillHistory) -> Vec<(Duration, &str, String)> {
 }
 
 /// Returns when another datacenter first responded through an upstream, after the first fault.
-fn upstream_changes(history: &DrillHistory) -> Vec<(Duration, &str, String)> {
+fn upstream_changes(history: &DrillHistory) -> Vec<(Duration, String, String)> {
     let mut first: BTreeMap<(&str, &str, &Datacenter), Duration> = BTreeMap::new();
     for (route, ProxyCall { end, result, .. }) in allowed_calls(history) {
         let Ok(identity) = result else { continue };
@@ -268,8 +218,9 @@ fn upstream_changes(history: &DrillHistory) -> Vec<(Duration, &str, String)> {
         *at = (*at).min(*end);
     }
     let changes = first.into_iter().filter(|(_, at)| *at >= history.first_fault_at());
-    let describe =
-        |((sidecar, service, dc), at)| (at, sidecar, format!("reaches {service} in {dc}"));
+    let describe = |((sidecar, service, dc), at)| {
+        (at, String::from(sidecar), format!("reaches {service} in {dc}"))
+    };
     changes.map(describe).collect()
 }
 
@@ -278,21 +229,16 @@ fn upstream_changes(history: &DrillHistory) -> Vec<(Duration, &str, String)> {
 fn error_transitions(history: &DrillHistory) -> Vec<(Duration, String, String)> {
     let first_fault = history.first_fault_at();
     let mut pairs: BTreeMap<(&Datacenter, &Datacenter), Vec<&RecordedOperation>> = BTreeMap::new();
-    for op in history.operations.iter().filter(|op| op.end >= first_fault) {
-        if !history.was_unresponsive(&op.via.label, op.start, op.end) {
-            pairs.entry((&op.via.dc, &op.to)).or_default().push(op);
-        }
+    for op in history.answerable_operations().filter(|op| op.end >= first_fault) {
+        pairs.entry((&op.via.dc, &op.to)).or_default().push(op);
     }
     let mut transitions = Vec::new();
     for ((from, to), operations) in pairs {
         let failed = || operations.iter().filter(|op| !op.succeeded());
         let Some(first) = failed().min_by_key(|op| op.end) else { continue };
         let who = format!("client in {from}");
-        transitions.push((
-            first.end,
-            who.clone(),
-            format!("first error from {to}: {}", error_text(first)),
-        ));
+        let error = excerpt(error_text(first), ERROR_LEN_MAX);
+        transitions.push((first.end, who.clone(), format!("first error from {to}: {error}")));
         let last = failed().map(|op| op.start).max().unwrap_or_default();
         let success = operations.iter().filter(|op| op.succeeded() && op.start > last);
         if let Some(success) = success.min_by_key(|op| op.end) {
@@ -303,22 +249,18 @@ fn error_transitions(history: &DrillHistory) -> Vec<(Duration, String, String)> 
 }
 
 fn error_text(operation: &RecordedOperation) -> String {
-    let text = match &operation.outcome {
+    match &operation.outcome {
         OperationOutcome::Error { status, text } => format!("{status} {text}"),
         OperationOutcome::WrongAnswer(text)
         | OperationOutcome::NoConnection(text)
         | OperationOutcome::NoAnswer(text) => text.clone(),
         OperationOutcome::Done | OperationOutcome::Conflict => "no error".to_owned(),
-    };
-    match text.char_indices().nth(ERROR_LEN_MAX) {
-        Some((end, _)) => format!("{}...", &text[..end]),
-        None => text,
     }
 }
 
 /// Returns the changes of a datacenter's health on which all servers of another one agree, with the
 /// time of the last server.
-fn health_decisions(history: &DrillHistory) -> Vec<(Duration, String, String)> {
+fn health_decisions(history: &DrillHistory) -> Vec<DrillEvent> {
     let mut latest: BTreeMap<(&Datacenter, &Datacenter), BTreeMap<&str, &HealthObservation>> =
         BTreeMap::new();
     let mut decided = BTreeMap::new();
@@ -342,7 +284,8 @@ fn health_decisions(history: &DrillHistory) -> Vec<(Duration, String, String)> {
             1 => String::new(),
             count => format!(" ({count} servers agree)"),
         };
-        decisions.push((*at, by.to_string(), format!("marked {of} as {health}{agreement}")));
+        let what = format!("marked {of} as {health}{agreement}");
+        decisions.push(history.event(*at, EventKind::Decided, by.as_str(), &what));
     }
     decisions
 }
@@ -360,11 +303,8 @@ fn verdicts(history: &DrillHistory) -> Vec<HealthSpan> {
         });
         let Some(reporter) = reporter else { continue };
         for of in history.datacenters.iter().filter(|of| *of != by) {
-            let mut known: Vec<&HealthObservation> = history
-                .observations
-                .iter()
-                .filter(|observation| observation.server == *reporter && observation.of == *of)
-                .collect();
+            let reported = history.observations.iter().filter(|seen| seen.server == *reporter);
+            let mut known = Vec::from_iter(reported.filter(|seen| seen.of == *of));
             known.sort_by_key(|observation| observation.at);
             let ends = known.iter().skip(1).map(|next| next.at).chain([history.ended]);
             verdicts.extend(known.iter().zip(ends).map(|(observation, end)| HealthSpan {
@@ -393,11 +333,8 @@ fn series(history: &DrillHistory) -> Vec<RequestSeries> {
     let mut note = |dc: &Datacenter, kind, end, duration, success: bool, age: Option<Duration>| {
         let second = history.seconds_since_fault(end).floor() as i64;
         let row = rows.entry((dc.to_string(), kind)).or_default().entry(second).or_default();
-        if success {
-            row.answers += 1
-        } else {
-            row.errors += 1
-        }
+        row.answers += u32::from(success);
+        row.errors += u32::from(!success);
         row.latencies.push(duration);
         row.age = row.age.max(age);
     };
@@ -436,10 +373,8 @@ fn one_series(
     let all: Vec<SecondStats> = seconds.map(|nth| row.remove(&nth).unwrap_or_default()).collect();
     let ms = |time: Duration| time.as_secs_f64() * 1000.0;
     let latency = |percent: usize| {
-        let ranked = all.iter().map(|second| {
-            let mut latencies = second.latencies.clone();
-            latencies.sort_unstable();
-            (!latencies.is_empty()).then(|| ms(limits::percentile(&latencies, percent)))
+        let ranked = all.iter().map(|SecondStats { latencies, .. }| {
+            (!latencies.is_empty()).then(|| ms(limits::percentile(latencies.clone(), percent)))
         });
         ranked.collect()
     };

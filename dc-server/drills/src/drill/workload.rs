@@ -33,10 +33,10 @@ use std::{
 };
 
 use tokio::{
-    sync::watch,
     task::JoinSet,
-    time::{Instant, MissedTickBehavior, interval},
+    time::{Instant, Interval, MissedTickBehavior, interval},
 };
+use tokio_util::sync::CancellationToken;
 use topology::Datacenter;
 
 pub use self::locks::LOCAL_LOCK;
@@ -49,8 +49,6 @@ use crate::{
     http_client::{HttpAnswer, HttpClient, HttpError},
     processes::{progress::ProgressReporter, proxies::UpstreamRoute},
 };
-
-const CLIENTS_PER_PAIR: usize = 2;
 
 /// Timeout of a request. A write that is in the log when the quorum is lost fails at the agent's deadline
 /// of ten seconds; a longer wait means that it hangs.
@@ -118,36 +116,39 @@ impl DrillTargets {
 
 /// State shared by all clients.
 #[derive(Debug, Clone)]
-pub(super) struct ClientContext {
-    pub(super) http: HttpClient,
-    pub(super) live: Arc<LiveStatus>,
+pub(crate) struct ClientContext {
+    http: HttpClient,
+    pub(crate) live: Arc<LiveStatus>,
+    /// The operations that all key clients together start per second.
+    rate: Arc<AtomicU32>,
     calls: linearizable::CallHistory,
     /// Makes every value written to a shared key unique.
     values: Arc<AtomicU64>,
-    pub(super) start: Instant,
-    pub(super) stopped: watch::Receiver<bool>,
+    /// All times of the history are relative to this one.
+    pub(crate) start: Instant,
+    stop: CancellationToken,
 }
 
 impl ClientContext {
     /// Waits for the next tick. Returns `false` when the clients should stop.
-    async fn next_tick(&mut self, tick: &mut tokio::time::Interval) -> bool {
+    async fn next_tick(&self, tick: &mut Interval) -> bool {
         tokio::select! {
             biased;
-            _ = self.stopped.wait_for(|stop| *stop) => false,
+            () = self.stop.cancelled() => false,
             _ = tick.tick() => true,
         }
+    }
+
+    /// Returns the time since the start of the drill.
+    fn now(&self) -> Duration {
+        self.start.elapsed()
     }
 }
 
 #[derive(Debug)]
 pub struct DrillWorkload {
     clients: JoinSet<DrillHistory>,
-    rate: Arc<AtomicU32>,
-    calls: linearizable::CallHistory,
-    stop: watch::Sender<bool>,
-    pub live: Arc<LiveStatus>,
-    /// All times of the history are relative to this one.
-    pub start: Instant,
+    pub(crate) context: ClientContext,
 }
 
 impl DrillWorkload {
@@ -159,30 +160,19 @@ impl DrillWorkload {
         rate: u32,
         progress: &dyn ProgressReporter,
     ) -> Self {
-        let datacenters = targets.datacenters();
-        let rate = Arc::new(AtomicU32::new(rate));
-        let start = Instant::now();
-        let (stop, stopped) = watch::channel(false);
-        let calls = linearizable::CallHistory::default();
         let context = ClientContext {
             http: http.clone(),
-            live: live.clone(),
-            calls: calls.clone(),
+            live,
+            rate: Arc::new(AtomicU32::new(rate)),
+            calls: linearizable::CallHistory::default(),
             values: Arc::default(),
-            start,
-            stopped,
+            start: Instant::now(),
+            stop: CancellationToken::new(),
         };
+
         let mut clients = JoinSet::new();
-        let direct = datacenters.iter().filter(|dc| !targets.indirect.contains(dc));
-        let pairs = direct.flat_map(|from| datacenters.iter().map(move |to| (from, to)));
-        let pairs: Vec<_> = pairs.flat_map(|pair| [pair; CLIENTS_PER_PAIR]).collect();
-        let count = pairs.len();
-        for (number, (from, to)) in pairs.into_iter().enumerate() {
-            let client =
-                keys::KeyClient::new(context.clone(), targets.agents_in(from), to.clone(), number);
-            clients.spawn(client.run(count, rate.clone()));
-        }
-        for dc in &datacenters {
+        keys::start(&mut clients, &context, targets);
+        for dc in &targets.datacenters() {
             lookups::start(&mut clients, &context, targets, dc);
             clients.spawn(registrations::run(context.clone(), targets.agents_in(dc)));
             watchers::start(&mut clients, &context, targets, dc);
@@ -199,16 +189,16 @@ impl DrillWorkload {
             progress.step(&format!("clients call {} upstreams of sidecars", targets.routes.len()));
         }
         callers::start(&mut clients, &context, targets);
-        Self { clients, rate, calls, stop, live, start }
+        Self { clients, context }
     }
 
     pub fn set_rate(&self, rate: u32) {
-        self.rate.store(rate, Ordering::Relaxed);
+        self.context.rate.store(rate, Ordering::Relaxed);
     }
 
     /// Stops the clients after their current requests, and adds all that they have recorded to a history.
     pub async fn stop(&mut self, history: &mut DrillHistory) {
-        self.stop.send_replace(true);
+        self.context.stop.cancel();
         for part in std::mem::take(&mut self.clients).join_all().await {
             history.operations.extend(part.operations);
             history.lookups.extend(part.lookups);
@@ -218,12 +208,12 @@ impl DrillWorkload {
             history.holder_requests.extend(part.holder_requests);
             history.missed_updates.extend(part.missed_updates);
         }
-        history.shared_keys = self.calls.calls();
+        history.shared_keys = self.context.calls.calls();
     }
 }
 
 /// Creates a timer that does not catch up on missed ticks.
-fn ticker(every: Duration) -> tokio::time::Interval {
+pub(crate) fn ticker(every: Duration) -> Interval {
     let mut tick = interval(every);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     tick
@@ -234,13 +224,16 @@ fn answer_age(answer: &HttpAnswer) -> Duration {
     Duration::from_millis(answer.number("x-consul-lastcontact").unwrap_or(0))
 }
 
-fn error_outcome(answer: &HttpAnswer) -> OperationOutcome {
-    OperationOutcome::Error { status: answer.status.as_u16(), text: answer.text() }
-}
-
-fn transport_outcome(error: &HttpError) -> OperationOutcome {
-    match error {
-        HttpError::Connect { .. } => OperationOutcome::NoConnection(error.to_string()),
-        _ => OperationOutcome::NoAnswer(error.to_string()),
+/// Returns a response whose status is 2xx, or else how the request has failed.
+fn successful(answer: &Result<HttpAnswer, HttpError>) -> Result<&HttpAnswer, OperationOutcome> {
+    match answer {
+        Ok(answer) if answer.status.is_success() => Ok(answer),
+        Ok(answer) => {
+            Err(OperationOutcome::Error { status: answer.status.as_u16(), text: answer.text() })
+        }
+        Err(error @ HttpError::Connect { .. }) => {
+            Err(OperationOutcome::NoConnection(error.to_string()))
+        }
+        Err(error) => Err(OperationOutcome::NoAnswer(error.to_string())),
     }
 }

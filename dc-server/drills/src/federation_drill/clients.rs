@@ -1,13 +1,15 @@
 //! What the built-in clients can tell about the state of a test federation.
 
-use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use answers::{
     drain::DrainAnswer,
     forecast::FailoverReport,
     readiness::{Finding, Readiness, ReadinessReport},
 };
-use futures::{StreamExt, stream};
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use hyper::Method;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 use topology::{Datacenter, plan::PlannedFailover};
@@ -19,7 +21,7 @@ use crate::{
         script::ExpectedState,
         workload::{ANSWER_TIMEOUT, DrillTargets, DrillWorkload},
     },
-    http_client::{HttpAnswer, HttpClient, HttpError},
+    http_client::HttpClient,
     processes::{layout::FederationLayout, mesh_authority::outdated_sidecars, ready},
     runner::DrillClients,
 };
@@ -48,7 +50,7 @@ impl DrillClients for BuiltInClients {
     const IS_APPLICATION: bool = false;
 
     fn status(&self) -> String {
-        format!("  {}", self.workload.live)
+        format!("  {}", self.workload.context.live)
     }
 
     fn services(&self) -> &BTreeMap<Arc<str>, Vec<Datacenter>> {
@@ -60,7 +62,7 @@ impl DrillClients for BuiltInClients {
     }
 
     fn note_change(&self, at: Duration) {
-        self.workload.live.record_change(at);
+        self.workload.context.live.record_change(at);
     }
 
     async fn check(
@@ -68,7 +70,7 @@ impl DrillClients for BuiltInClients {
         state: &ExpectedState,
         history: &DrillHistory,
     ) -> Result<Duration, String> {
-        let live = &self.workload.live;
+        let live = &self.workload.context.live;
         match state {
             ExpectedState::ServicesReachable => {
                 let since = history.faults.last().map_or(Duration::ZERO, |fault| fault.injected_at);
@@ -90,19 +92,16 @@ impl DrillClients for BuiltInClients {
                 }
             }
             ExpectedState::AcceptsEntries => {
-                TestConfigEntries::write_through(&self.http, &self.unaffected_agents(history))
-                    .await?;
+                self.config_entries.write_through(&self.unaffected_agents(history)).await?;
             }
             ExpectedState::Promoted(dc) => {
-                let writers = self.unaffected_agents(history);
-                TestConfigEntries::promote(&self.http, dc, &writers).await?;
-                self.config_entries.expect_promoted(dc, &writers, &self.targets);
+                self.config_entries.promote(dc, &self.unaffected_agents(history)).await?;
             }
             ExpectedState::Health(..) | ExpectedState::Drain(..) => {
                 unreachable!("the runner checks these states")
             }
         }
-        Ok(self.workload.start.elapsed())
+        Ok(self.workload.context.start.elapsed())
     }
 
     async fn check_recovered(
@@ -110,14 +109,11 @@ impl DrillClients for BuiltInClients {
         _: Duration,
         history: &DrillHistory,
     ) -> Result<Duration, String> {
-        self.workload.live.services_reachable_since(history.last_change(), |_| true)?;
+        self.workload.context.live.services_reachable_since(history.last_change(), |_| true)?;
         self.accept_empty_states(history).await?;
-        if let (false, summary) = ready::check(&self.http, &self.layout).await {
-            return Err(summary);
-        }
-        self.unanswered_probe(&history.datacenters)
-            .await
-            .map_or(Ok(self.workload.start.elapsed()), Err)
+        ready::check(&self.http, &self.layout).await?;
+        self.check_forwarding(&history.datacenters).await?;
+        Ok(self.workload.context.start.elapsed())
     }
 }
 
@@ -134,23 +130,19 @@ impl BuiltInClients {
     /// Checks that a failed path makes the readiness of a datacenter no, and refuses its drain.
     async fn check_blocked(&self, dc: &Datacenter) -> Result<(), String> {
         sleep(READINESS_INTERVAL).await;
-        let agent = self.targets.agents.first().ok_or("there is no agent")?.http;
         let names_path = |findings: &[Finding]| findings.iter().any(|it| it.rule == "path");
-        let readiness: Vec<ReadinessReport> = json(
-            self.http
-                .get(agent, &format!("/v1/federation/readiness?dc={dc}"), ANSWER_TIMEOUT)
-                .await,
-        )?;
-        if !readiness
-            .first()
-            .is_some_and(|it| it.ready == Readiness::No && names_path(&it.findings))
-        {
+
+        let path = format!("/v1/federation/readiness?dc={dc}");
+        let readiness: Vec<ReadinessReport> = self.ask(Method::GET, &path, ANSWER_TIMEOUT).await?;
+        let is_blocked =
+            |it: &ReadinessReport| it.ready == Readiness::No && names_path(&it.findings);
+        if !readiness.first().is_some_and(is_blocked) {
             return Err("the readiness names no failed path".to_owned());
         }
         let path = format!(
             "/v1/federation/drain/{dc}?dry-run&expires=1h&override=nowhere,capacity,primary"
         );
-        let answer: DrainAnswer = json(self.http.put(agent, &path, "", ANSWER_TIMEOUT).await)?;
+        let answer: DrainAnswer = self.ask(Method::PUT, &path, ANSWER_TIMEOUT).await?;
         if answer.drain.is_some() || !names_path(&answer.objections) {
             return Err("the drain is not refused".to_owned());
         }
@@ -160,9 +152,8 @@ impl BuiltInClients {
     /// Checks that the usual targets answer all lookups of the callers in a datacenter.
     async fn check_moved_back(&self, dc: &Datacenter) -> Result<(), String> {
         sleep(READINESS_INTERVAL).await;
-        let agent = self.targets.agents.first().ok_or("there is no agent")?.http;
         let report: FailoverReport =
-            json(self.http.get(agent, "/v1/federation/failover", ANSWER_TIMEOUT).await)?;
+            self.ask(Method::GET, "/v1/federation/failover", ANSWER_TIMEOUT).await?;
         if !report.unknown.is_empty() {
             return Err("the status of the failover is incomplete".to_owned());
         }
@@ -175,32 +166,38 @@ impl BuiltInClients {
         Ok(())
     }
 
-    /// Does what the operator of an erased datacenter does, because a drill has no backup.
+    /// Accepts the empty state of each erased datacenter, as an operator without a backup would.
     async fn accept_empty_states(&self, history: &DrillHistory) -> Result<(), String> {
-        let agent = self.targets.agents.first().ok_or("there is no agent")?.http;
         for dc in history.faults.iter().flat_map(|fault| &fault.affected.erased) {
             let path = format!("/v1/operator/accept/empty-state?dc={dc}");
-            json::<bool>(self.http.put(agent, &path, "", PROBE_TIMEOUT).await)?;
+            self.ask::<bool>(Method::PUT, &path, PROBE_TIMEOUT).await?;
         }
         Ok(())
     }
 
-    /// Returns an agent that gets no response from a datacenter.
-    async fn unanswered_probe(&self, datacenters: &[Datacenter]) -> Option<String> {
+    /// Checks that each agent gets a response from each datacenter.
+    async fn check_forwarding(&self, datacenters: &[Datacenter]) -> Result<(), String> {
         let agents = self.targets.agents.iter();
         let links = agents.flat_map(|agent| datacenters.iter().map(move |dc| (agent, dc)));
         let probes = stream::iter(links).map(async |(agent, dc)| {
             let path = format!("/v1/kv/drill/nothing?dc={dc}");
             let answer = self.http.get(agent.http, &path, PROBE_TIMEOUT).await;
             let is_answered = answer.is_ok_and(|answer| answer.status.as_u16() == 404);
-            (!is_answered).then(|| format!("{} gets no response from {dc}", agent.label))
+            let missing = || format!("{} gets no response from {dc}", agent.label);
+            if is_answered { Ok(()) } else { Err(missing()) }
         });
-        let missing = probes.buffer_unordered(PROBES_MAX);
-        pin!(missing.filter_map(async |missing| missing)).next().await
+        probes.buffer_unordered(PROBES_MAX).try_collect().await
     }
-}
 
-fn json<T: DeserializeOwned>(answer: Result<HttpAnswer, HttpError>) -> Result<T, String> {
-    let answer = answer.map_err(|error| error.to_string())?.ok()?;
-    answer.json().ok_or_else(|| format!("unexpected response: {}", answer.text()))
+    /// Sends a request to the first agent, and parses the response.
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        within: Duration,
+    ) -> Result<T, String> {
+        let agent = self.targets.agents.first().ok_or("there is no agent")?;
+        let answer = self.http.send(agent.http, method, path, Bytes::new(), within).await?.ok()?;
+        answer.json().ok_or_else(|| format!("unexpected response: {}", answer.text()))
+    }
 }

@@ -1,4 +1,4 @@
-//! Before the first fault: finds a rate of requests that the machine carries, and waits until the federation works.
+//! Before the first fault: finds a rate of requests that the machine can sustain, and waits until the federation works.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ pub(super) const RATES: [u32; 4] = [30, 60, 125, 250];
 /// How long each rate is tried.
 const TRIAL_TIME: Duration = Duration::from_secs(2);
 
-/// A machine carries a rate if no process waits for more than this part of the time. The recovery from a fault needs the rest.
+/// A machine can sustain a rate if no process waits for a processor or the disk for more than this part of the time. The
+/// recovery from a fault needs the remaining capacity.
 const WAITING_PART_MAX: f64 = 0.2;
 
 /// How long no request may fail before the first fault.
@@ -46,7 +47,7 @@ impl FederationRunner<'_, '_> {
         }
     }
 
-    /// Raises the rate for as long as the machine carries it. The first rate is used in any case.
+    /// Raises the rate for as long as the machine can sustain it. The first rate is used in any case.
     async fn find_rate(&mut self) -> Result<u32, DrillError> {
         let mut carried = RATES[0];
         for rate in RATES {
@@ -57,7 +58,7 @@ impl FederationRunner<'_, '_> {
             let waiting_part =
                 self.context.load.since(self.terminal.start).waiting_part(began..self.now());
             if waiting_part > WAITING_PART_MAX
-                || self.clients.workload.live.failure_since(began).is_some()
+                || self.clients.workload.context.live.failure_since(began).is_some()
             {
                 break;
             }
@@ -70,7 +71,7 @@ impl FederationRunner<'_, '_> {
     /// Says why no fault can be injected yet. The nodes must also have saved what a long-running federation has on its disks.
     async fn find_problem(&self, steady_since: Duration) -> Option<String> {
         let calm_since = self.now().saturating_sub(CALM_TIME);
-        if let Some(failure) = self.clients.workload.live.failure_since(calm_since) {
+        if let Some(failure) = self.clients.workload.context.live.failure_since(calm_since) {
             return Some(failure);
         }
         if calm_since < steady_since {
@@ -81,6 +82,6 @@ impl FederationRunner<'_, '_> {
         let agents =
             Vec::from_iter(targets.datacenters().iter().filter_map(|dc| targets.lookups_in(dc)));
         let caching = Vec::from_iter(agents.iter().map(|(agent, _)| agent.label.as_str()));
-        self.target.nodes.unsaved_state(&self.clients.http, &caching).await
+        self.target.nodes.unsaved_state(&caching).await
     }
 }

@@ -10,8 +10,9 @@ use topology::{link::LinkQuality, plan::TopologyPlan};
 use super::{
     MapLink, contents,
     layout::{CARD_HALF, SvgPoint, card_centres, extent, line_between_cards},
-    links, most_common, truncated,
+    links, most_common,
 };
+use crate::wording::truncated;
 
 const LINE_HEIGHT: f64 = 18.0;
 const TITLE_HEIGHT: f64 = 38.0;
@@ -71,18 +72,12 @@ pub fn draw(plan: &TopologyPlan) -> String {
     let (width, height) = extent(&centres, half_size);
     let legend = (label_count > LABELS_MAX).then(|| format!("Other links: {common_quality}"));
     let legend_height = if legend.is_some() { 30.0 } else { 0.0 };
+    let left = -width / 2.0;
+    let top = -height / 2.0;
+    let full_height = height + legend_height;
     let mut out = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"{:.0} {:.0} {width:.0} {:.0}\" width=\"{width:.0}\" height=\"{:.0}\">\n{SVG_HEADER}",
-        -width / 2.0,
-        -height / 2.0,
-        height + legend_height,
-        height + legend_height,
-    );
-    let _ = writeln!(
-        out,
-        "<rect x=\"{:.0}\" y=\"{:.0}\" width=\"100%\" height=\"100%\" fill=\"#fff\"/>",
-        -width / 2.0,
-        -height / 2.0
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"{left:.0} {top:.0} {width:.0} {full_height:.0}\" width=\"{width:.0}\" height=\"{full_height:.0}\">\n{SVG_HEADER}\
+         <rect x=\"{left:.0}\" y=\"{top:.0}\" width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n"
     );
     let lines: Vec<SvgLine> = link_lines(&links, &centres, half_size);
     lines.iter().for_each(|line| out += &line_element(line));
@@ -93,11 +88,8 @@ pub fn draw(plan: &TopologyPlan) -> String {
         out += &label(line);
     }
     if let Some(legend) = legend {
-        let _ = writeln!(
-            out,
-            "<text x=\"0\" y=\"{:.0}\" class=\"label\">{legend}</text>",
-            height / 2.0 + 8.0
-        );
+        let y = height / 2.0 + 8.0;
+        let _ = writeln!(out, "<text x=\"0\" y=\"{y:.0}\" class=\"label\">{legend}</text>");
     }
     out + "</svg>\n"
 }
@@ -113,13 +105,8 @@ fn link_lines(links: &[MapLink<'_>], centres: &[SvgPoint], half_size: SvgPoint) 
         let label_position = if are_neighbours { 0.5 } else { LABEL_POSITION };
         if link.forward == link.backward {
             let (from, to) = line_between_cards(from, to, half_size, 0.0);
-            return vec![SvgLine {
-                from,
-                to,
-                label_position,
-                quality: link.forward,
-                one_way: false,
-            }];
+            let quality = link.forward;
+            return vec![SvgLine { from, to, label_position, quality, one_way: false }];
         }
         let one_way = |from, to, quality| {
             let (from, to) = line_between_cards(from, to, half_size, PARALLEL_OFFSET);
@@ -161,23 +148,19 @@ fn label(line: &SvgLine) -> String {
 fn card(centre: SvgPoint, half_size: SvgPoint, name: &str, lines: &[String]) -> String {
     let left = centre.x - half_size.x;
     let top = centre.y - half_size.y;
+    let text_x = left + 14.0;
     let mut out = format!(
         "<rect x=\"{left:.0}\" y=\"{top:.0}\" width=\"{:.0}\" height=\"{:.0}\" rx=\"8\" class=\"card\"/>\n\
-         <text x=\"{:.0}\" y=\"{:.0}\" class=\"name\">{}</text>\n",
+         <text x=\"{text_x:.0}\" y=\"{:.0}\" class=\"name\">{}</text>\n",
         2.0 * half_size.x,
         2.0 * half_size.y,
-        left + 14.0,
         top + 25.0,
         truncated(name, LINE_LEN_MAX - 3),
     );
     for (nth, text) in lines.iter().enumerate() {
         let y = top + TITLE_HEIGHT + LINE_HEIGHT * nth as f64 + 8.0;
-        let _ = writeln!(
-            out,
-            "<text x=\"{:.0}\" y=\"{y:.0}\">{}</text>",
-            left + 14.0,
-            truncated(text, LINE_LEN_MAX)
-        );
+        let text = truncated(text, LINE_LEN_MAX);
+        let _ = writeln!(out, "<text x=\"{text_x:.0}\" y=\"{y:.0}\">{text}</text>");
     }
     out
 }

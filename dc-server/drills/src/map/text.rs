@@ -10,7 +10,8 @@ use topology::{
     plan::{PlannedFailover, PlannedService, TopologyPlan},
 };
 
-use super::{MapLink, contents, links, most_common, truncated};
+use super::{MapLink, contents, links, most_common};
+use crate::wording::{join, truncated};
 
 /// Width of the terminal.
 const COLUMNS: usize = 80;
@@ -41,8 +42,7 @@ fn boxes(plan: &TopologyPlan) -> String {
             row.iter().zip(&all).map(|(datacenter, lines)| framed(&datacenter.name, lines, height));
         let framed: Vec<Vec<String>> = framed.collect();
         for nth in 0..height + 2 {
-            let line: Vec<&str> = framed.iter().map(|lines| lines[nth].as_str()).collect();
-            let _ = writeln!(out, "{}", line.join("  "));
+            let _ = writeln!(out, "{}", join(framed.iter().map(|lines| &lines[nth]), "  "));
         }
     }
     out
@@ -122,10 +122,10 @@ fn service_list(plan: &TopologyPlan) -> String {
 fn describe_service(service: &PlannedService, datacenters: usize) -> String {
     let PlannedService { datacenters: at, instances, failover, .. } = service;
     let location = match at.len() {
-        1 => format!("in {}", names(at)),
+        1 => format!("in {}", join(at, ", ")),
         all if all == datacenters => "in every datacenter".to_owned(),
         some if some > NAMED_MAX => format!("in {some} datacenters"),
-        _ => format!("in {}", names(at)),
+        _ => format!("in {}", join(at, ", ")),
     };
     let count = match instances {
         1 => String::new(),
@@ -134,13 +134,9 @@ fn describe_service(service: &PlannedService, datacenters: usize) -> String {
     let failover = match failover {
         PlannedFailover::None => "no failover".to_owned(),
         PlannedFailover::Nearest => "failover to the nearest".to_owned(),
-        PlannedFailover::To(order) => format!("failover to {}", names(order)),
+        PlannedFailover::To(order) => format!("failover to {}", join(order, ", ")),
     };
     format!("{count}{location}, {failover}")
-}
-
-fn names(datacenters: &[Datacenter]) -> String {
-    datacenters.iter().map(Datacenter::as_str).collect::<Vec<_>>().join(", ")
 }
 
 /// Wraps a text behind a label.

@@ -19,7 +19,7 @@ use super::{LocalFederation, error::ProcessesError, layout::FederationLayout, lo
 
 const BACKLOG: u32 = 1024;
 
-/// The tasks of each datacenter whose border is open. Dropping them closes their ports and connections.
+/// The forwarding tasks of each datacenter that is not blocked. Dropping a task closes its port and its connections.
 #[derive(Debug, Default)]
 pub(super) struct Borders(BTreeMap<Datacenter, JoinSet<()>>);
 
@@ -34,7 +34,7 @@ pub fn outside(addr: SocketAddr) -> SocketAddr {
 impl Borders {
     pub(super) fn open(layout: &FederationLayout) -> Result<Self, ProcessesError> {
         let mut borders = Self::default();
-        for dc in layout.datacenters().into_iter().filter(|_| layout.has_callers) {
+        for dc in layout.datacenters().into_iter().filter(|_| layout.plan.has_callers) {
             borders.open_one(layout, dc)?;
         }
         Ok(borders)
@@ -46,11 +46,8 @@ impl Borders {
         dc: Datacenter,
     ) -> Result<(), ProcessesError> {
         let instances = layout.instances.iter().filter(|it| it.dc == dc).map(|it| it.http());
-        let gateways = layout
-            .proxies
-            .iter()
-            .filter(|it| it.dc == dc && it.wan().is_some())
-            .map(|it| it.addr());
+        let proxies = layout.proxies.iter().filter(|proxy| proxy.dc == dc);
+        let gateways = proxies.filter(|proxy| proxy.wan().is_some()).map(|proxy| proxy.addr());
         let mut tasks = JoinSet::new();
         for addr in instances.chain(gateways) {
             let listener =

@@ -13,7 +13,6 @@ use crate::{
     http_client::{HttpClient, ensure_success},
     processes::{
         LocalFederation,
-        control::check_labels,
         credentials::{CertificateIssuer, VALIDITY},
         error::ProcessesError,
         layout::NodeLayout,
@@ -21,7 +20,8 @@ use crate::{
 };
 
 /// Validity of an expiring certificate: long enough to be used on all connections.
-pub const EXPIRING_VALIDITY: Duration = RENEWAL_DURATION_MAX.saturating_add(Duration::from_secs(3));
+pub(super) const EXPIRING_VALIDITY: Duration =
+    RENEWAL_DURATION_MAX.saturating_add(Duration::from_secs(3));
 
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -29,67 +29,43 @@ const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 const RELOADS_MAX: usize = 16;
 
 impl LocalFederation {
-    /// Issues certificates that expire after [`EXPIRING_VALIDITY`].
-    pub async fn expire_certificates(
-        &mut self,
-        labels: &BTreeSet<String>,
-    ) -> Result<(), ProcessesError> {
-        self.reissue(labels, OffsetDateTime::now_utc() + EXPIRING_VALIDITY).await
-    }
-
-    /// Issues certificates with the normal validity.
-    pub async fn renew_certificates(
-        &mut self,
-        labels: &BTreeSet<String>,
-    ) -> Result<(), ProcessesError> {
-        self.reissue(labels, OffsetDateTime::now_utc() + VALIDITY).await
-    }
-
     /// Replaces the certificate authority without interruption: first all nodes trust both, then
     /// each node gets a certificate of the new one and uses it on all connections, then the old one
     /// is removed. After a failure both remain trusted, and the call can be repeated.
     pub async fn rotate_authority(&mut self) -> Result<(), ProcessesError> {
-        let now = OffsetDateTime::now_utc();
-        self.issuer_mut()?.rotate(now)?;
-        self.reload(|_| true).await?;
-        self.reissue(&self.labels(), now + VALIDITY).await?;
+        self.issuer_mut()?.rotate(OffsetDateTime::now_utc())?;
+        self.reload(&self.labels()).await?;
+        self.reissue(&self.labels(), VALIDITY).await?;
         tokio::time::sleep(RENEWAL_DURATION_MAX).await;
         self.issuer_mut()?.retire_old()?;
-        self.reload(|_| true).await
+        self.reload(&self.labels()).await
     }
 
-    async fn reissue(
-        &mut self,
+    /// Gives these nodes certificates that expire after `validity`.
+    pub(super) async fn reissue(
+        &self,
         labels: &BTreeSet<String>,
-        end: OffsetDateTime,
+        validity: Duration,
     ) -> Result<(), ProcessesError> {
-        check_labels(&self.processes, labels)?;
+        self.check_labels(labels)?;
+        let end = OffsetDateTime::now_utc() + validity;
         let issuer = self.issuer.as_ref().ok_or(ProcessesError::NoCertificates)?;
-        for node in self.layout.nodes.iter().filter(|node| labels.contains(&node.label())) {
+        for node in self.nodes_with(labels) {
             issuer.issue_until(node, end)?;
         }
-        self.reload(|node| labels.contains(&node.label())).await
+        self.reload(labels).await
     }
 
     fn issuer_mut(&mut self) -> Result<&mut CertificateIssuer, ProcessesError> {
         self.issuer.as_mut().ok_or(ProcessesError::NoCertificates)
     }
 
-    /// Tells running nodes to reload their files.
-    async fn reload(&self, selected: impl Fn(&NodeLayout) -> bool) -> Result<(), ProcessesError> {
-        let running: BTreeSet<&str> = self
-            .processes
-            .iter()
-            .filter(|managed| managed.process.is_some())
-            .map(|managed| managed.program.label.as_str())
-            .collect();
+    /// Tells the running ones of these nodes to reload their files.
+    async fn reload(&self, labels: &BTreeSet<String>) -> Result<(), ProcessesError> {
         let client = HttpClient::new();
-        let nodes = self.layout.nodes.iter();
-        let nodes = nodes.filter(|node| selected(node) && running.contains(node.label().as_str()));
-        stream::iter(nodes.map(|node| reload(&client, node)))
-            .buffer_unordered(RELOADS_MAX)
-            .try_collect()
-            .await
+        let running = labels & &self.running_labels();
+        let reloads = self.nodes_with(&running).map(|node| reload(&client, node));
+        stream::iter(reloads).buffer_unordered(RELOADS_MAX).try_collect().await
     }
 }
 

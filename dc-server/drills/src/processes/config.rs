@@ -1,6 +1,9 @@
 //! Generates the configuration file of each node, as JSON with Consul's keys.
 
-use std::path::PathBuf;
+use std::{
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+};
 
 use serde_json::{Value, json};
 use topology::NodeRole;
@@ -30,16 +33,20 @@ pub struct NodeTlsFiles {
     pub key: PathBuf,
 }
 
+impl NodeTlsFiles {
+    /// Returns the files of a node whose certificate and key are in `dir`.
+    pub(crate) fn in_dir(dir: &Path, ca: PathBuf) -> Self {
+        Self { ca, cert: dir.join("cert.pem"), key: dir.join("key.pem") }
+    }
+}
+
 pub fn render(
     node: &NodeLayout,
     layout: &FederationLayout,
     credentials: &NodeCredentials,
 ) -> Value {
-    let lan: Vec<String> = layout
-        .servers_of(&node.dc)
-        .filter(|other| *other != node)
-        .map(|s| s.lan.to_string())
-        .collect();
+    let other_servers = layout.servers_of(&node.dc).filter(|other| *other != node);
+    let lan = Vec::from_iter(other_servers.map(|server| server.lan));
     let mut config = json!({
         "datacenter": node.dc.as_str(),
         "node_name": node.name.as_str(),
@@ -59,7 +66,7 @@ pub fn render(
     if node.role == NodeRole::Server && node.wan != node.lan {
         config["advertise_addr_wan"] = json!(node.wan.to_string());
     }
-    if let Some(primary) = &layout.primary {
+    if let Some(primary) = &layout.plan.primary {
         config["primary_datacenter"] = json!(primary.as_str());
     }
     if node.role == NodeRole::Server {
@@ -68,7 +75,7 @@ pub fn render(
     if layout.proxies_of(node).any(|proxy| proxy.admin_addr().is_some()) {
         config["ports"] = json!({ "grpc": GRPC_PORT });
     }
-    if layout.has_callers {
+    if layout.plan.has_callers {
         config["path_checks"] = json!({ "enabled": true });
         config["translate_wan_addrs"] = json!(true);
     }
@@ -105,7 +112,7 @@ fn set_server(config: &mut Value, node: &NodeLayout, layout: &FederationLayout) 
         config["site"] = json!(site);
         config["witness"] = json!(node.is_witness);
     }
-    if let Some(entries) = layout.snapshot_threshold {
+    if let Some(entries) = layout.plan.snapshot_threshold {
         config["raft_snapshot_threshold"] = json!(entries);
     }
     services::set_mesh(config, node, layout);
@@ -123,16 +130,15 @@ pub fn render_gateway(gateway: &GatewayLayout, layout: &FederationLayout) -> Val
     })
 }
 
-fn wan_seeds(node: &NodeLayout, layout: &FederationLayout) -> Vec<String> {
-    let others = layout.datacenters().into_iter().filter(|dc| *dc != node.dc);
-    others
-        .flat_map(|dc| {
-            let gateways: Vec<_> = layout.gateways_of(&dc).map(|gateway| gateway.wan).collect();
-            let servers = layout.servers_of(&dc).map(|server| server.wan);
-            let seeds = if gateways.is_empty() { servers.collect() } else { gateways };
-            seeds.into_iter().take(WAN_SEEDS).map(|seed| seed.to_string()).collect::<Vec<_>>()
-        })
-        .collect()
+fn wan_seeds(node: &NodeLayout, layout: &FederationLayout) -> Vec<Ipv4Addr> {
+    let mut seeds = Vec::new();
+    for dc in layout.datacenters().iter().filter(|dc| **dc != node.dc) {
+        let gateways: Vec<_> = layout.gateways_of(dc).map(|gateway| gateway.wan).collect();
+        let servers = layout.servers_of(dc).map(|server| server.wan);
+        let addresses = if gateways.is_empty() { servers.collect() } else { gateways };
+        seeds.extend(addresses.into_iter().take(WAN_SEEDS));
+    }
+    seeds
 }
 
 #[cfg(test)]

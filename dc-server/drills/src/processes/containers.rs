@@ -41,13 +41,9 @@ const CLEANUP_COMMANDS: [(&[&str], &[&str]); 3] = [
 
 /// A container ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NodeContainer(String);
+pub(crate) struct NodeContainer(pub(crate) String);
 
 impl NodeContainer {
-    pub(crate) fn id(&self) -> &str {
-        &self.0
-    }
-
     /// Returns the command that starts the container and exits with it.
     pub(super) fn start(&self) -> Command {
         let mut command = Command::new(ENGINE);
@@ -71,10 +67,7 @@ impl NodeContainer {
 
     /// Returns the PID of the main process on this machine, while it runs.
     pub(crate) async fn process(&self) -> Option<u32> {
-        let mut inspect = Command::new(ENGINE);
-        let id = run_command(inspect.args(["inspect", "--format", "{{.State.Pid}}", &self.0]))
-            .await
-            .ok()?;
+        let id = docker(["inspect", "--format", "{{.State.Pid}}", &self.0]).await.ok()?;
         id.trim().parse().ok().filter(|id| *id != 0)
     }
 }
@@ -86,7 +79,6 @@ pub(crate) struct ComposeProject {
     dir: PathBuf,
     /// By the name of their service, such as `dc1-server-1`.
     containers: BTreeMap<String, NodeContainer>,
-    layout: FederationLayout,
 }
 
 impl ComposeProject {
@@ -98,9 +90,8 @@ impl ComposeProject {
     ) -> Result<Self, ProcessesError> {
         remove_stale().await.map_err(engine_error)?;
         let name = name.to_lowercase();
-        let layout = layout.clone();
-        let mut project = Self { name, dir: dir.to_owned(), containers: BTreeMap::new(), layout };
-        if let Err(error) = project.create_containers().await {
+        let mut project = Self { name, dir: dir.to_owned(), containers: BTreeMap::new() };
+        if let Err(error) = project.create_containers(layout).await {
             // Leftovers would conflict with the next attempt.
             let _none = project.remove().await;
             return Err(error);
@@ -108,32 +99,29 @@ impl ComposeProject {
         Ok(project)
     }
 
-    async fn create_containers(&mut self) -> Result<(), ProcessesError> {
+    async fn create_containers(&mut self, layout: &FederationLayout) -> Result<(), ProcessesError> {
         self.compose(&["up", "--no-start", "--build"]).await?;
         let project = format!("label=com.docker.compose.project={}", self.name);
         let format = "{{.ID}} {{.Label \"com.docker.compose.service\"}}";
-        let mut list = Command::new(ENGINE);
-        list.args(["ps", "--all", "--no-trunc", "--filter", &project, "--format", format]);
-        let listed = run_command(&mut list).await.map_err(engine_error)?;
-        let listed = listed.lines().filter_map(|line| line.split_once(' '));
-        self.containers = listed
-            .map(|(id, service)| (service.to_owned(), NodeContainer(id.to_owned())))
-            .collect();
-        self.connect_wan().await
+        let listed =
+            docker(["ps", "--all", "--no-trunc", "--filter", &project, "--format", format]).await;
+        let listed = listed.map_err(engine_error)?;
+        for (id, service) in listed.lines().filter_map(|line| line.split_once(' ')) {
+            self.containers.insert(service.to_owned(), NodeContainer(id.to_owned()));
+        }
+        self.connect_wan(layout).await
     }
 
     /// Connects servers and gateways to the WAN. Compose version 1 does this only for containers
     /// that it starts itself.
-    async fn connect_wan(&self) -> Result<(), ProcessesError> {
-        let servers = self.layout.servers().map(|it| (it.label(), it.wan));
-        let gateways = self.layout.gateways.iter().map(|it| (it.label(), it.wan));
-        let proxies = self.layout.proxies.iter().filter_map(|it| Some((it.label(), it.wan()?)));
+    async fn connect_wan(&self, layout: &FederationLayout) -> Result<(), ProcessesError> {
+        let servers = layout.servers().map(|it| (it.label(), it.wan));
+        let gateways = layout.gateways.iter().map(|it| (it.label(), it.wan));
+        let proxies = layout.proxies.iter().filter_map(|it| Some((it.label(), it.wan()?)));
         let network = format!("{}_wan", self.name);
         for (label, wan) in servers.chain(gateways).chain(proxies) {
             let NodeContainer(id) = self.container(&label)?;
-            let mut connect = Command::new(ENGINE);
-            connect.args(["network", "connect", "--ip", &wan.to_string(), &network, id]);
-            match run_command(&mut connect).await {
+            match docker(["network", "connect", "--ip", &wan.to_string(), &network, id]).await {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                     return Err(engine_error(error));
                 }
@@ -181,10 +169,9 @@ async fn remove_stale() -> io::Result<()> {
     for name in stale {
         let label = format!("label=com.docker.compose.project={name}");
         for (list, remove) in CLEANUP_COMMANDS {
-            let mut listing = Command::new(ENGINE);
-            let ids = run_command(listing.args(list).args(["--quiet", "--filter", &label])).await?;
+            let ids = docker([list, &["--quiet", "--filter", &label]].concat()).await?;
             if !ids.is_empty() {
-                run_command(Command::new(ENGINE).args(remove).args(ids.lines())).await?;
+                docker(remove.iter().copied().chain(ids.lines())).await?;
             }
         }
     }

@@ -4,6 +4,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -13,7 +14,7 @@ use certs::{
 };
 use host::files;
 use serde_json::Value;
-use time::{Duration, OffsetDateTime};
+use time::OffsetDateTime;
 
 use crate::processes::{
     config::{self, NodeCredentials, NodeTlsFiles},
@@ -25,10 +26,10 @@ use crate::processes::{
 
 /// Certificates are valid longer than any run.
 const VALID_DAYS: u32 = 365;
-pub(super) const VALIDITY: Duration = Duration::days(VALID_DAYS as i64);
+pub(super) const VALIDITY: Duration = Duration::from_hours(24 * VALID_DAYS as u64);
 
 /// Certificates of an earlier run are reused if they remain valid for this time.
-const REMAINING_VALIDITY_MIN: Duration = Duration::days(30);
+const REMAINING_VALIDITY_MIN: Duration = Duration::from_hours(24 * 30);
 
 const CERTIFICATE: &str = "ca.pem";
 const KEY: &str = "ca-key.pem";
@@ -37,8 +38,8 @@ const KEY: &str = "ca-key.pem";
 pub(super) fn write(
     layout: &FederationLayout,
     gossip_key: &str,
-    issuer: Option<CertificateIssuer>,
-) -> Result<Option<CertificateIssuer>, ProcessesError> {
+    issuer: Option<&mut CertificateIssuer>,
+) -> Result<(), ProcessesError> {
     for node in &layout.nodes {
         let tls = issuer.as_ref().map(|issuer| issuer.ensure_certificate(node)).transpose()?;
         let credentials = NodeCredentials { gossip_key: gossip_key.to_owned(), tls };
@@ -47,15 +48,17 @@ pub(super) fn write(
     for gateway in &layout.gateways {
         write_config(&gateway.dir, &config::render_gateway(gateway, layout))?;
     }
+    if let Some(issuer) = issuer {
+        issuer.may_have_issued = true;
+    }
+    write_services(layout)
+}
+
+/// Writes the configuration of the service instances. Proxies have none, and only get a directory for their logs.
+pub(crate) fn write_services(layout: &FederationLayout) -> Result<(), ProcessesError> {
     for instance in &layout.instances {
         write_config(&instance.dir, &services::render(instance))?;
     }
-    create_proxy_dirs(layout)?;
-    Ok(issuer.map(|issuer| CertificateIssuer { may_have_issued: true, ..issuer }))
-}
-
-/// Creates the directories for the logs of proxies, which have no configuration file.
-pub(crate) fn create_proxy_dirs(layout: &FederationLayout) -> Result<(), ProcessesError> {
     layout.proxies.iter().try_for_each(|proxy| {
         let path = proxy.dir.clone();
         files::create_dir(&path).map_err(|source| ProcessesError::File { path, source })
@@ -85,9 +88,7 @@ pub(crate) struct CertificateIssuer {
 impl CertificateIssuer {
     /// Creates an authority and writes its certificate.
     pub(crate) fn create(dir: &Path, now: OffsetDateTime) -> Result<Self, ProcessesError> {
-        let issuer = Self::new(create_authority(now)?, dir, None, now);
-        issuer.write_trusted()?;
-        Ok(issuer)
+        Self::install(create_authority(now)?, dir, None, now)
     }
 
     /// Loads the authority of an earlier run, or creates one and stores its key in the directory.
@@ -96,46 +97,31 @@ impl CertificateIssuer {
         // An unusable authority is replaced: all its nodes are stopped and get new certificates.
         let previous = Authority::read(&dir.join(CERTIFICATE), &key_file).ok();
         let previous = previous.filter(|previous| is_long_lived(previous.certificate_pem(), now));
-        let is_known = previous.is_some();
+        let may_have_issued = previous.is_some();
         let authority = previous.map_or_else(|| create_authority(now), Ok)?;
-        let issuer =
-            Self { may_have_issued: is_known, ..Self::new(authority, dir, Some(key_file), now) };
-        issuer.write_trusted()?;
-        Ok(issuer)
+        Ok(Self { may_have_issued, ..Self::install(authority, dir, Some(key_file), now)? })
     }
 
-    fn new(
+    /// Makes an authority the only trusted one, and writes its files.
+    fn install(
         authority: Authority,
         dir: &Path,
         key_file: Option<PathBuf>,
         now: OffsetDateTime,
-    ) -> Self {
+    ) -> Result<Self, ProcessesError> {
         let trusted = vec![authority.certificate_pem().to_owned()];
-        Self {
-            authority,
-            trusted,
-            file: dir.join(CERTIFICATE),
-            key_file,
-            now,
-            may_have_issued: false,
-        }
+        let file = dir.join(CERTIFICATE);
+        let issuer = Self { authority, trusted, file, key_file, now, may_have_issued: false };
+        issuer.write_trusted()?;
+        Ok(issuer)
     }
 
     /// Issues a certificate unless the node has a valid one.
     fn ensure_certificate(&self, node: &NodeLayout) -> Result<NodeTlsFiles, ProcessesError> {
-        let files = self.files(node);
+        let files = NodeTlsFiles::in_dir(&node.dir, self.file.clone());
         let previous = fs::read_to_string(&files.cert).ok().filter(|_| self.may_have_issued);
-        if previous.is_some_and(|previous| is_long_lived(&previous, self.now)) && files.key.exists()
-        {
-            Ok(files)
-        } else {
-            self.issue(node)
-        }
-    }
-
-    fn files(&self, node: &NodeLayout) -> NodeTlsFiles {
-        let [cert, key] = ["cert.pem", "key.pem"].map(|name| node.dir.join(name));
-        NodeTlsFiles { ca: self.file.clone(), cert, key }
+        let is_valid = previous.is_some_and(|previous| is_long_lived(&previous, self.now));
+        if is_valid && files.key.exists() { Ok(files) } else { self.issue(node) }
     }
 
     pub(crate) fn issue(&self, node: &NodeLayout) -> Result<NodeTlsFiles, ProcessesError> {
@@ -151,7 +137,7 @@ impl CertificateIssuer {
         let identity = Identity::new(node.dc.clone(), node.role, Some(node.name.clone()));
         let mut subject = CertificateSubject::new(identity);
         subject.sans.push(San::Ip(node.ip.into()));
-        let files = self.files(node);
+        let files = NodeTlsFiles::in_dir(&node.dir, self.file.clone());
         let issued = self
             .authority
             .issue(&subject, end - VALIDITY, VALID_DAYS)

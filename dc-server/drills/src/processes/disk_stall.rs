@@ -11,7 +11,7 @@ use std::{
     process::{Child, ChildStderr, Command, Stdio},
 };
 
-/// The name that `raft::disk::FileDisk` gives it.
+/// The name that `raft::disk::FileDisk` gives the thread that writes the log.
 const LOG_WRITER_THREAD: &str = "raft-log";
 
 /// Delay of each sync in microseconds: one hour, longer than any drill.
@@ -53,10 +53,8 @@ impl DiskStall {
         let mut message = String::new();
         stall.errors.read_line(&mut message)?;
         if !message.contains("attached") {
-            return Err(io::Error::other(format!(
-                "strace cannot attach to the process: {}",
-                message.trim()
-            )));
+            let reason = format!("strace cannot attach to the process: {}", message.trim());
+            return Err(io::Error::other(reason));
         }
         Ok(stall)
     }

@@ -47,8 +47,8 @@ pub enum ProcessesError {
     Drain { dc: String, reason: String },
     #[error("cannot start {binary}")]
     Spawn { binary: PathBuf, source: io::Error },
-    #[error("{node} exited unexpectedly ({status}); last lines of its log:\n{log}")]
-    NodeExited { node: String, status: String, log: String },
+    #[error(transparent)]
+    NodeExited(ExitedNode),
     #[error("not ready after {within:?}: {summary}; see the logs in {dir}")]
     NotReady { within: Duration, summary: String, dir: PathBuf },
     #[error("cannot relay packets between the nodes")]
@@ -63,4 +63,13 @@ pub enum ProcessesError {
     UnknownNode { node: String },
     #[error("cannot signal {node}")]
     Signal { node: String, source: io::Error },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{node} exited unexpectedly ({status}); last lines of its log:\n{log}")]
+pub struct ExitedNode {
+    /// Such as `server-1.dc2`.
+    pub node: String,
+    pub status: String,
+    pub log: String,
 }

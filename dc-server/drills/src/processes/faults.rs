@@ -8,11 +8,12 @@ use futures::future::{LocalBoxFuture, ready};
 
 use crate::{
     demo_service::faults::FaultChange,
-    http_client::HttpClient,
     processes::{
-        LaunchConfig, LocalFederation, RelayScope, disk_stall, error::ProcessesError,
-        mesh_authority, process::ChildProcess,
+        LaunchConfig, LocalFederation, RelayScope, certificates::EXPIRING_VALIDITY,
+        credentials::VALIDITY, disk_stall, error::ProcessesError, mesh_authority,
+        process::ChildProcess,
     },
+    wording::join,
 };
 
 /// Describes a kind of fault.
@@ -64,7 +65,6 @@ pub enum FaultName {
 /// Changes the nodes with these labels.
 pub type FaultAction = for<'a> fn(
     &'a mut LocalFederation,
-    &'a HttpClient,
     &'a BTreeSet<String>,
 ) -> LocalBoxFuture<'a, Result<(), ProcessesError>>;
 
@@ -109,11 +109,11 @@ pub enum LookupEffect {
     /// Its instances become critical.
     Maintenance,
     Drain,
-    /// Not certainly, or not for long.
+    /// Lookups may stay where they are, or move only for a short time.
     Brief,
 }
 
-const NO_ACTION: FaultAction = |_, _, _| Box::pin(ready(Ok(())));
+const NO_ACTION: FaultAction = |_, _| Box::pin(ready(Ok(())));
 
 /// What most kinds have in common. Each kind replaces the name.
 const NODE_FAULT: FaultKind = FaultKind {
@@ -145,32 +145,32 @@ const APPLICATION_FAULT: FaultKind = FaultKind {
 /// Changes the responses of instances.
 macro_rules! responses {
     ($change:expr) => {
-        |federation, http, labels| Box::pin(federation.change_responses(http, labels, $change))
+        |federation, labels| Box::pin(federation.change_responses(labels, $change))
     };
 }
 
 /// Applies an operation to each of the processes.
 macro_rules! each {
     ($action:expr) => {
-        |federation, _, labels| Box::pin(federation.for_each(labels, $action))
+        |federation, labels| Box::pin(federation.for_each(labels, $action))
     };
 }
 
 const START_STOPPED: Option<FaultAction> =
-    Some(|federation, _, labels| Box::pin(ready(federation.start_stopped(labels))));
+    Some(|federation, labels| Box::pin(ready(federation.start_stopped(labels))));
 
 const FAULT_KINDS: &[FaultKind] = &[
     // Kill processes (SIGKILL).
     FaultKind {
         name: FaultName::Kill,
-        inject: |federation, _, labels| Box::pin(federation.kill(labels)),
+        inject: |federation, labels| Box::pin(federation.kill(labels)),
         clear: START_STOPPED,
         ..NODE_FAULT
     },
     // Stop processes (SIGTERM).
     FaultKind {
         name: FaultName::End,
-        inject: |federation, _, labels| Box::pin(federation.terminate(labels)),
+        inject: |federation, labels| Box::pin(federation.terminate(labels)),
         clear: START_STOPPED,
         ..NODE_FAULT
     },
@@ -184,7 +184,7 @@ const FAULT_KINDS: &[FaultKind] = &[
     FaultKind {
         name: FaultName::Restart,
         scope: FaultScope::EachNode,
-        inject: |federation, _, labels| Box::pin(federation.terminate(labels)),
+        inject: |federation, labels| Box::pin(federation.terminate(labels)),
         clear: START_STOPPED,
         ..NODE_FAULT
     },
@@ -197,7 +197,7 @@ const FAULT_KINDS: &[FaultKind] = &[
             Some(_) => Ok(()),
             None => Err("add -from=PATH, the binary of the earlier version".to_owned()),
         },
-        inject: |federation, _, labels| Box::pin(federation.stop_for_upgrade(labels)),
+        inject: |federation, labels| Box::pin(federation.stop_for_upgrade(labels)),
         clear: START_STOPPED,
         ..NODE_FAULT
     },
@@ -244,7 +244,7 @@ const FAULT_KINDS: &[FaultKind] = &[
         name: FaultName::Erase,
         effect: FaultEffect::Erased,
         needs_processes: true,
-        inject: |federation, _, labels| Box::pin(federation.erase(labels)),
+        inject: |federation, labels| Box::pin(federation.erase(labels)),
         clear: START_STOPPED,
         ..NODE_FAULT
     },
@@ -258,7 +258,7 @@ const FAULT_KINDS: &[FaultKind] = &[
             _ => Err("addresses cannot change if packets are relayed: use a plan without links"
                 .to_owned()),
         },
-        inject: |federation, _, labels| Box::pin(federation.change_addresses(labels)),
+        inject: |federation, labels| Box::pin(federation.change_addresses(labels)),
         ..NODE_FAULT
     },
     // Replace certificates by ones that expire soon.
@@ -266,8 +266,8 @@ const FAULT_KINDS: &[FaultKind] = &[
         name: FaultName::ExpireCertificates,
         lookups: LookupEffect::Brief,
         effect: FaultEffect::Failures,
-        inject: |federation, _, labels| Box::pin(federation.expire_certificates(labels)),
-        clear: Some(|federation, _, labels| Box::pin(federation.renew_certificates(labels))),
+        inject: |federation, labels| Box::pin(federation.reissue(labels, EXPIRING_VALIDITY)),
+        clear: Some(|federation, labels| Box::pin(federation.reissue(labels, VALIDITY))),
         ..NODE_FAULT
     },
     // Replace the certificate authority of the nodes, then that of the service mesh.
@@ -275,10 +275,10 @@ const FAULT_KINDS: &[FaultKind] = &[
         name: FaultName::RotateCa,
         scope: FaultScope::Federation,
         effect: FaultEffect::None,
-        inject: |federation, http, _| {
+        inject: |federation, _| {
             Box::pin(async move {
                 federation.rotate_authority().await?;
-                mesh_authority::rotate(http, federation.layout()).await
+                mesh_authority::rotate(&federation.http, &federation.layout).await
             })
         },
         ..NODE_FAULT
@@ -288,10 +288,8 @@ const FAULT_KINDS: &[FaultKind] = &[
         name: FaultName::DrainLookups,
         lookups: LookupEffect::Drain,
         effect: FaultEffect::None,
-        inject: |federation, http, labels| {
-            Box::pin(federation.drain_lookups(http, labels, "over=20s"))
-        },
-        clear: Some(|federation, http, labels| Box::pin(federation.return_lookups(http, labels))),
+        inject: |federation, labels| Box::pin(federation.drain_lookups(labels, "over=20s")),
+        clear: Some(|federation, labels| Box::pin(federation.return_lookups(labels))),
         ..NODE_FAULT
     },
     // Let other datacenters answer all lookups at once, for some seconds.
@@ -299,18 +297,16 @@ const FAULT_KINDS: &[FaultKind] = &[
         name: FaultName::PractiseLoss,
         lookups: LookupEffect::Drain,
         effect: FaultEffect::None,
-        inject: |federation, http, labels| {
-            Box::pin(federation.drain_lookups(http, labels, "practice&expires=10s"))
+        inject: |federation, labels| {
+            Box::pin(federation.drain_lookups(labels, "practice&expires=10s"))
         },
         ..NODE_FAULT
     },
     // Refuse the applications' connections from other datacenters.
     FaultKind {
         name: FaultName::BlockApplications,
-        inject: |federation, _, labels| Box::pin(federation.block_applications(labels)),
-        clear: Some(|federation, _, labels| {
-            Box::pin(ready(federation.unblock_applications(labels)))
-        }),
+        inject: |federation, labels| Box::pin(federation.block_applications(labels)),
+        clear: Some(|federation, labels| Box::pin(ready(federation.unblock_applications(labels)))),
         ..APPLICATION_FAULT
     },
     // Let instances answer 30 % of the requests with an error.
@@ -332,9 +328,9 @@ const FAULT_KINDS: &[FaultKind] = &[
     // Let all requests of one caller fail.
     FaultKind {
         name: FaultName::BreakCaller,
-        inject: |federation, http, labels| Box::pin(federation.break_callers(http, labels)),
-        clear: Some(|federation, http, _| {
-            Box::pin(async move { federation.break_callers(http, &BTreeSet::new()).await })
+        inject: |federation, labels| Box::pin(federation.break_callers(labels)),
+        clear: Some(|federation, _| {
+            Box::pin(async move { federation.break_callers(&BTreeSet::new()).await })
         }),
         ..APPLICATION_FAULT
     },
@@ -343,10 +339,8 @@ const FAULT_KINDS: &[FaultKind] = &[
         name: FaultName::Drain,
         lookups: LookupEffect::Maintenance,
         effect: FaultEffect::None,
-        inject: |federation, http, labels| Box::pin(federation.set_maintenance(http, labels, true)),
-        clear: Some(|federation, http, labels| {
-            Box::pin(federation.set_maintenance(http, labels, false))
-        }),
+        inject: |federation, labels| Box::pin(federation.set_maintenance(labels, true)),
+        clear: Some(|federation, labels| Box::pin(federation.set_maintenance(labels, false))),
         ..NODE_FAULT
     },
 ];
@@ -354,7 +348,7 @@ const FAULT_KINDS: &[FaultKind] = &[
 impl FaultKind {
     /// Returns the kind with a name, or the names of all kinds.
     pub fn named(name: &str) -> Result<&'static Self, String> {
-        let all_names = || Vec::from_iter(FAULT_KINDS.iter().map(ToString::to_string)).join(", ");
+        let all_names = || join(FAULT_KINDS, ", ");
         FAULT_KINDS.iter().find(|kind| kind.name.to_string() == name).ok_or_else(all_names)
     }
 
@@ -363,7 +357,7 @@ impl FaultKind {
         self.name == FaultName::DrainLookups
     }
 
-    /// Tells whether the fault is still in place after its injection. A practice is, until the servers end it.
+    /// Tells whether the fault is still in place after its injection. A practice stays in place until the servers end it.
     pub fn lasts(&self) -> bool {
         self.clear.is_some() || self.name == FaultName::PractiseLoss
     }

@@ -7,7 +7,7 @@ use std::{
 
 use topology::{
     Datacenter, NodeName, NodeRole, Site,
-    plan::{PlannedFailover, PlannedMesh, PlannedService, TopologyPlan},
+    plan::{PlannedFailover, TopologyPlan},
 };
 
 use crate::processes::{
@@ -29,7 +29,7 @@ pub struct NodeLayout {
     pub dc: Datacenter,
     pub name: NodeName,
     pub role: NodeRole,
-    /// `None` if it stands in the place of its datacenter.
+    /// `None` if the datacenter of the node has no sites.
     pub site: Option<Site>,
     pub is_witness: bool,
     /// The node's own address, with the standard ports.
@@ -76,11 +76,7 @@ pub struct FederationLayout {
     pub gateways: Vec<GatewayLayout>,
     pub instances: Vec<ServiceInstance>,
     pub proxies: Vec<ProxyLayout>,
-    pub services: Vec<PlannedService>,
-    pub mesh: PlannedMesh,
-    pub primary: Option<Datacenter>,
-    pub snapshot_threshold: Option<u32>,
-    pub has_callers: bool,
+    pub plan: TopologyPlan,
 }
 
 impl NodeLayout {
@@ -93,7 +89,7 @@ impl NodeLayout {
         self.name.wan_name(&self.dc)
     }
 
-    /// Returns its end of the links of the plan.
+    /// Returns the site or the datacenter whose links in the plan apply to the node.
     pub fn place(&self) -> &Site {
         self.site.as_ref().unwrap_or(&self.dc)
     }
@@ -133,32 +129,17 @@ impl FederationLayout {
                     dir,
                 });
             }
-            for (nth, name) in
-                (usize::from(site.servers + site.clients)..).zip(site.gateway_names())
-            {
+            let node_count = usize::from(site.servers + site.clients);
+            for (nth, name) in (node_count..).zip(site.gateway_names()) {
                 let dir = dir.join(site.name.as_str()).join(name.as_str());
                 let NodeAddresses { own: ip, wan, .. } = addresses(dc_nth, nth);
                 gateways.push(GatewayLayout { dc: site.name.clone(), name, ip, wan, dir });
             }
         }
         let instances = services::instances(plan, &nodes, dir);
-        let services = plan.services.clone();
-        let primary = plan.primary.clone();
         let proxies_in = |site| proxies::of_datacenter(plan, site, &nodes, &instances, dir);
         let proxies = plan.datacenters.iter().flat_map(proxies_in).collect();
-        let TopologyPlan { snapshot_threshold, has_callers, .. } = *plan;
-        let mesh = plan.mesh.clone();
-        Self {
-            nodes,
-            gateways,
-            instances,
-            proxies,
-            services,
-            mesh,
-            primary,
-            snapshot_threshold,
-            has_callers,
-        }
+        Self { nodes, gateways, instances, proxies, plan: plan.clone() }
     }
 
     pub fn servers(&self) -> impl Iterator<Item = &NodeLayout> {
@@ -181,7 +162,7 @@ impl FederationLayout {
     }
 
     pub fn failover_of(&self, service: &str) -> &PlannedFailover {
-        let planned = self.services.iter().find(|planned| planned.name == service);
+        let planned = self.plan.services.iter().find(|planned| planned.name == service);
         planned.map_or(&PlannedFailover::None, |planned| &planned.failover)
     }
 

@@ -7,7 +7,7 @@ use topology::{NodeRole, Site, link::LinkQuality};
 use crate::processes::{
     LocalFederation, RelayScope,
     error::ProcessesError,
-    layout::{FederationLayout, LAN_PORT, SERVER_PORT, WAN_PORT},
+    layout::{FederationLayout, GatewayLayout, LAN_PORT, NodeLayout, SERVER_PORT, WAN_PORT},
     relay::{PacketRelay, RelayedHost},
 };
 
@@ -34,15 +34,14 @@ pub(crate) struct LinkedNode {
 
 impl LinkedNode {
     pub(crate) fn all(layout: &FederationLayout) -> Vec<Self> {
-        let nodes = layout.nodes.iter().map(|node| (node.label(), node.place(), node.ip, node.wan));
-        let gateways = layout
-            .gateways
-            .iter()
-            .map(|gateway| (gateway.label(), &gateway.dc, gateway.ip, gateway.wan));
-        nodes
-            .chain(gateways)
-            .map(|(label, place, ip, wan)| Self { label, place: place.clone(), ip, wan })
-            .collect()
+        let mut all = Vec::new();
+        for node @ &NodeLayout { ip, wan, .. } in &layout.nodes {
+            all.push(Self { label: node.label(), place: node.place().clone(), ip, wan });
+        }
+        for gateway @ &GatewayLayout { ip, wan, .. } in &layout.gateways {
+            all.push(Self { label: gateway.label(), place: gateway.dc.clone(), ip, wan });
+        }
+        all
     }
 
     pub(crate) fn addresses(&self) -> impl Iterator<Item = Ipv4Addr> + use<> {
@@ -64,10 +63,8 @@ impl LocalFederation {
             };
             leads(from, to) || (fault.both && leads(to, from))
         };
-        faults.iter().rfind(covers).map_or_else(
-            || self.planned_links.quality(&from.place, &to.place),
-            |fault| fault.quality,
-        )
+        let planned = || self.layout.plan.links.quality(&from.place, &to.place);
+        faults.iter().rfind(covers).map_or_else(planned, |fault| fault.quality)
     }
 
     /// Gives the links between processes the quality of the plan, or of these faults. If only the WAN is relayed, only its

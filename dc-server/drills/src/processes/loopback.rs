@@ -32,7 +32,7 @@ const CLAIM_PORT: u16 = 8299;
 /// A block of loopback addresses, reserved until dropped.
 #[derive(Debug)]
 pub struct LoopbackBlock {
-    second_octet: u8,
+    pub(super) second_octet: u8,
     _claim: TcpListener,
 }
 
@@ -59,10 +59,6 @@ impl LoopbackBlock {
         let claim = TcpListener::bind((first, CLAIM_PORT))?;
         TcpListener::bind((first, port))?;
         Ok(Self { second_octet: second, _claim: claim })
-    }
-
-    pub fn second_octet(&self) -> u8 {
-        self.second_octet
     }
 
     /// Returns the address of a node; both indexes start at 0 and are below 254.

@@ -64,8 +64,8 @@ pub async fn outdated_sidecars(http: &HttpClient, layout: &FederationLayout) -> 
 
 /// Returns an agent of the datacenter that has the root; `None` without a mesh.
 fn agent_of_authority(layout: &FederationLayout) -> Option<SocketAddr> {
-    let mut nodes = layout.nodes.iter().filter(|_| !layout.mesh.is_empty());
-    let node = nodes.find(|node| layout.primary.as_ref().is_none_or(|dc| *dc == node.dc))?;
+    let mut nodes = layout.nodes.iter().filter(|_| !layout.plan.mesh.is_empty());
+    let node = nodes.find(|node| layout.plan.primary.as_ref().is_none_or(|dc| *dc == node.dc))?;
     Some(node.http())
 }
 
@@ -81,7 +81,7 @@ async fn read<T: DeserializeOwned>(
     agent: SocketAddr,
     path: &str,
 ) -> Result<T, String> {
-    let answer = http.get(agent, path, ANSWER_TIMEOUT).await.map_err(|error| error.to_string())?;
+    let answer = http.get(agent, path, ANSWER_TIMEOUT).await?;
     answer.ok()?.json().ok_or_else(|| format!("unexpected response to {path}"))
 }
 

@@ -28,7 +28,7 @@ use rustix::process::{
 };
 use tokio::process::{Child, ChildStdin, Command};
 
-use crate::processes::{containers::NodeContainer, disk_stall::DiskStall};
+use crate::processes::{containers::NodeContainer, disk_stall::DiskStall, error::ProcessesError};
 
 /// Tells an agent to exit when its standard input closes.
 pub const PARENT_PIPE: &str = "CAUSEWAY_PARENT_PIPE";
@@ -86,6 +86,10 @@ impl ProgramSpec {
     pub(super) fn log(&self) -> PathBuf {
         self.dir.join(LOG_FILE)
     }
+
+    pub(super) fn signal_error(&self, source: io::Error) -> ProcessesError {
+        ProcessesError::Signal { node: self.label.clone(), source }
+    }
 }
 
 #[derive(Debug)]
@@ -93,7 +97,7 @@ pub struct ChildProcess {
     /// The process itself, or the `docker start --attach` command of its container.
     child: Child,
     _pipe: Option<ChildStdin>,
-    container: Option<NodeContainer>,
+    pub(super) container: Option<NodeContainer>,
     /// Active disk stall, if any.
     stall: Mutex<Option<DiskStall>>,
 }
@@ -122,10 +126,6 @@ impl ChildProcess {
         Ok(Self { child, _pipe: pipe, container, stall: Mutex::default() })
     }
 
-    pub(super) fn container(&self) -> Option<&NodeContainer> {
-        self.container.as_ref()
-    }
-
     /// Sends SIGKILL and waits for the exit.
     pub async fn kill(mut self) -> io::Result<()> {
         // A process exits only when all its threads have, including traced ones.
@@ -147,8 +147,21 @@ impl ChildProcess {
         }
     }
 
+    /// Sends SIGTERM and waits for the exit. Sends SIGKILL after the grace period.
+    pub async fn terminate(self, grace: Duration) -> io::Result<()> {
+        let requested = self.request_termination().await;
+        requested.and(self.wait_or_kill(grace).await)
+    }
+
+    async fn wait_or_kill(mut self, grace: Duration) -> io::Result<()> {
+        match tokio::time::timeout(grace, self.child.wait()).await {
+            Ok(ended) => ended.map(drop),
+            Err(_) => self.kill().await,
+        }
+    }
+
     /// Sends SIGTERM without waiting. Resumes a suspended process first.
-    pub async fn request_termination(&self) -> io::Result<()> {
+    async fn request_termination(&self) -> io::Result<()> {
         self.resume_disk();
         self.resume().await?;
         self.signal(Signal::TERM, "TERM").await
@@ -219,14 +232,6 @@ impl ChildProcess {
             (_, None) => Ok(()),
             (None, Some(pid)) => Ok(kill_process(pid, signal)?),
             (Some(container), _) => container.signal(name).await,
-        }
-    }
-
-    /// Waits for the exit. Sends SIGKILL after the grace period.
-    pub async fn wait_or_kill(mut self, grace: Duration) -> io::Result<()> {
-        match tokio::time::timeout(grace, self.child.wait()).await {
-            Ok(ended) => ended.map(|_| ()),
-            Err(_) => self.kill().await,
         }
     }
 

@@ -143,7 +143,7 @@ impl FederationLayout {
     /// Returns the upstreams of all sidecars.
     pub fn routes(&self) -> Vec<UpstreamRoute> {
         let served_in = |name: &str| {
-            let service = self.services.iter().find(|service| service.name == name);
+            let service = self.plan.services.iter().find(|service| service.name == name);
             service.map(|service| service.datacenters.clone()).unwrap_or_default()
         };
         let mut routes = Vec::new();
@@ -156,7 +156,7 @@ impl FederationLayout {
                 destination: destination.clone(),
                 served_in: served_in(destination),
                 addr: (proxy.ip, *port).into(),
-                is_allowed: self.mesh.allows(service, destination),
+                is_allowed: self.plan.mesh.allows(service, destination),
             }));
         }
         routes
@@ -237,7 +237,7 @@ pub(super) fn sidecar_service(
     });
     let mut settings =
         json!({ "local_service_address": instance.ip, "upstreams": upstreams.collect::<Vec<_>>() });
-    if layout.mesh.gateways > 0 {
+    if layout.plan.mesh.gateways > 0 {
         settings["mesh_gateway"] = json!({ "mode": "local" });
     }
     let alias = json!({ "name": "service", "alias_service": instance.name.as_str() });
@@ -265,7 +265,7 @@ pub(super) fn gateway_service(proxy: &ProxyLayout) -> Option<Value> {
 /// Returns the intentions as configuration entries, one for each destination.
 pub(super) fn intention_entries(layout: &FederationLayout) -> Vec<Value> {
     let mut sources: BTreeMap<&str, Vec<Value>> = BTreeMap::new();
-    for intention in &layout.mesh.intentions {
+    for intention in &layout.plan.mesh.intentions {
         let source = json!({ "name": intention.source, "action": intention.action() });
         sources.entry(&intention.destination).or_default().push(source);
     }

@@ -12,7 +12,7 @@
 //! their listeners, such as client agents, get a separate socket for as long as they are active.
 //! Needs neither root nor network namespaces.
 //!
-//! [`link`] decides about each packet. On an unmodified link, packets batch by the kernel (GRO)
+//! [`link`] decides about each packet. On an unmodified link, packets that the kernel has batched (GRO)
 //! are forwarded together.
 
 pub mod link;
@@ -37,7 +37,7 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 use topology::link::LinkQuality;
 use tracing::debug;
-use wan_federation::gateway::socket::{self, BufferPool, DatagramBatch, GatewaySocket};
+use wan_federation::gateway::socket::{BufferPool, DatagramBatch, DatagramRoute, GatewaySocket};
 
 use self::link::{PacketFate, SimulatedLink};
 
@@ -110,7 +110,7 @@ struct InFlightPackets {
 struct DelayedPacket {
     ends: LinkEnds,
     source: Arc<RelaySocket>,
-    route: socket::DatagramRoute,
+    route: DatagramRoute,
     bytes: Box<[u8]>,
 }
 
@@ -127,10 +127,7 @@ impl PacketRelay {
             for port in ports {
                 let node = SocketAddr::new(*bound, *port);
                 let socket = GatewaySocket::bind(SocketAddr::new(*advertised, *port))?;
-                sockets.insert(
-                    node,
-                    Arc::new(RelaySocket { node, socket, last_used: AtomicU64::default() }),
-                );
+                sockets.insert(node, Arc::new(RelaySocket { node, socket, last_used: 0.into() }));
             }
         }
         let tasks = CancellationToken::new();
@@ -148,17 +145,9 @@ impl PacketRelay {
             tasks: tasks.clone(),
         });
         for socket in sockets.into_values() {
-            let shared = Arc::clone(&shared);
-            tokio::spawn(tasks.clone().run_until_cancelled_owned(async move {
-                shared.listen(&socket).await;
-            }));
+            shared.spawn(async move |shared| shared.listen(&socket).await);
         }
-        let delivery = Arc::clone(&shared);
-        tokio::spawn(
-            tasks
-                .clone()
-                .run_until_cancelled_owned(async move { delivery.deliver_delayed().await }),
-        );
+        shared.spawn(async |shared| shared.deliver_delayed().await);
         Ok(Self { shared, _tasks: tasks.drop_guard() })
     }
 
@@ -204,6 +193,14 @@ impl RelayState {
         self.start.elapsed()
     }
 
+    /// Runs a task until the relay is dropped.
+    fn spawn<F: Future<Output = ()> + Send + 'static>(
+        self: &Arc<Self>,
+        task: impl FnOnce(Arc<Self>) -> F,
+    ) {
+        tokio::spawn(self.tasks.clone().run_until_cancelled_owned(task(Arc::clone(self))));
+    }
+
     /// Relays the packets received by a socket.
     async fn listen(self: &Arc<Self>, socket: &Arc<RelaySocket>) {
         loop {
@@ -227,7 +224,7 @@ impl RelayState {
         socket.last_used.store(used, Ordering::Relaxed);
         source.last_used.store(used, Ordering::Relaxed);
         let ends = (batch.from.ip(), socket.node.ip());
-        let route = socket::DatagramRoute { to: socket.node, from: None, ecn: batch.ecn };
+        let route = DatagramRoute { to: socket.node, from: None, ecn: batch.ecn };
         if self.in_flight.lock().links.get(&ends).is_none_or(SimulatedLink::is_clear) {
             self.send(&source, batch.bytes, batch.stride, route);
             return;
@@ -241,13 +238,7 @@ impl RelayState {
         }
     }
 
-    fn send(
-        &self,
-        source: &RelaySocket,
-        bytes: &[u8],
-        stride: usize,
-        route: socket::DatagramRoute,
-    ) {
+    fn send(&self, source: &RelaySocket, bytes: &[u8], stride: usize, route: DatagramRoute) {
         self.relayed.fetch_add(bytes.len().div_ceil(stride.max(1)) as u64, Ordering::Relaxed);
         // Failed packets count as lost, like on any network.
         let _unsent = source.socket.send(bytes, stride, route);
@@ -258,7 +249,7 @@ impl RelayState {
         &self,
         ends: LinkEnds,
         source: &Arc<RelaySocket>,
-        route: socket::DatagramRoute,
+        route: DatagramRoute,
         datagram: &[u8],
     ) -> PacketFate {
         let mut in_flight = self.in_flight.lock();
@@ -319,14 +310,13 @@ impl RelayState {
         let used = AtomicU64::new(self.now().as_millis() as u64);
         let socket = Arc::new(RelaySocket { node: sender, socket, last_used: used });
         sockets.insert(sender, Arc::clone(&socket));
-        let shared = Arc::clone(self);
         let opened = Arc::clone(&socket);
-        tokio::spawn(self.tasks.clone().run_until_cancelled_owned(async move {
+        self.spawn(async move |shared| {
             tokio::select! {
                 () = shared.listen(&opened) => {}
                 () = shared.wait_until_idle(&opened) => drop(shared.sockets.lock().remove(&opened.node)),
             }
-        }));
+        });
         Some(socket)
     }
 

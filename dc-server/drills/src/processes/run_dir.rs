@@ -14,6 +14,7 @@
 //! Named directories are kept for the next run of the same plan; only the link is removed.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File, Metadata, TryLockError},
     io,
     os::unix::fs::{MetadataExt, symlink},
@@ -156,13 +157,9 @@ pub(super) fn is_locked_by(run: &Path, process: u32) -> bool {
 
 /// Returns the directories of the current user's live runs.
 pub(super) fn running(home: &Path) -> Vec<PathBuf> {
-    let mut found: Vec<PathBuf> = owned_by_user(home)
-        .filter(|(path, _)| is_running(path))
-        .filter_map(|(path, _)| path.canonicalize().ok())
-        .collect();
-    found.sort();
-    found.dedup();
-    found
+    let live = owned_by_user(home).filter(|(path, _)| is_running(path));
+    let paths = BTreeSet::from_iter(live.filter_map(|(path, _)| path.canonicalize().ok()));
+    paths.into_iter().collect()
 }
 
 fn is_locked(path: &Path) -> bool {
@@ -186,35 +183,22 @@ fn remove_stale(home: &Path, now: OffsetDateTime) {
             if !is_running(&path) {
                 let _stays_for_the_next_time = fs::remove_file(path);
             }
-        } else if let Some(_lock) = claim_stale(&path, &metadata, now) {
-            let _stays_for_the_next_time = fs::remove_dir_all(path);
+        } else if metadata.is_dir() && !path.join(KEPT).exists() {
+            // Holding the lock prevents others from removing the same directory at the same time.
+            let lock = File::open(path.join(LOCK));
+            let has_ended = match &lock {
+                Ok(lock) => lock.try_lock().is_ok(),
+                Err(error) => error.kind() == io::ErrorKind::NotFound && is_old(&metadata, now),
+            };
+            if has_ended && !has_running_agents(&path) {
+                let _stays_for_the_next_time = fs::remove_dir_all(path);
+            }
         }
     }
 }
 
-/// Prevents others from removing the same directory at the same time.
-enum StaleDirClaim {
-    Lock { _file: File },
-    Old,
-}
-
-/// Returns a claim if the run and all its agents have exited.
-fn claim_stale(path: &Path, metadata: &Metadata, now: OffsetDateTime) -> Option<StaleDirClaim> {
-    if !metadata.is_dir() || path.join(KEPT).exists() {
-        return None;
-    }
-    let claim = match File::open(path.join(LOCK)) {
-        Ok(lock) => {
-            lock.try_lock().ok()?;
-            StaleDirClaim::Lock { _file: lock }
-        }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let made = metadata.modified().ok().map(OffsetDateTime::from)?;
-            (now - made > UNLOCKED_MAX).then_some(StaleDirClaim::Old)?
-        }
-        Err(_) => return None,
-    };
-    (!has_running_agents(path)).then_some(claim)
+fn is_old(metadata: &Metadata, now: OffsetDateTime) -> bool {
+    metadata.modified().is_ok_and(|made| now - OffsetDateTime::from(made) > UNLOCKED_MAX)
 }
 
 /// Whether an agent uses one of the data directories of a run.

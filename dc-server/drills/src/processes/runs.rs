@@ -7,9 +7,11 @@ use std::{
 };
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
-use tokio::time::{Instant, sleep};
 
-use crate::processes::{error::ProcessesError, run_dir, state::RunState};
+use crate::{
+    poll::retry,
+    processes::{error::ProcessesError, run_dir, state::RunState},
+};
 
 /// Longer than the timeout of the nodes.
 const TERMINATE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,14 +43,14 @@ impl ActiveRun {
         let failed =
             |source| ProcessesError::Signal { node: self.dir.display().to_string(), source };
         self.request_termination().map_err(failed)?;
-        let deadline = Instant::now() + TERMINATE_TIMEOUT;
-        while run_dir::is_running(&self.dir) {
-            if Instant::now() > deadline {
-                return Err(failed(io::ErrorKind::TimedOut.into()));
+        let has_exited = async || {
+            if run_dir::is_running(&self.dir) {
+                Err(io::ErrorKind::TimedOut.into())
+            } else {
+                Ok(())
             }
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
+        };
+        retry(TERMINATE_TIMEOUT, POLL_INTERVAL, has_exited).await.map_err(failed)
     }
 
     fn request_termination(&self) -> io::Result<()> {

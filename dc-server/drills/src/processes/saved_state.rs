@@ -1,5 +1,5 @@
-//! Whether the nodes have saved what those of a long-running federation have on their disks: fallback
-//! servers, caches and snapshots. Without these, a fault would miss everything that depends on them.
+//! Checks that the nodes have saved the files that a long-running federation has on its disks: fallback servers, caches
+//! and snapshots. A fault that is injected earlier would not test the code that reads these files.
 
 use std::{path::Path, time::Duration};
 
@@ -20,7 +20,7 @@ const CACHE_FILE: &str = "cache";
 impl LocalFederation {
     /// Returns what a node has not saved yet. `caching` are the labels of the agents that get lookups.
     /// Nodes of an earlier version or of another program may never save it, so they are not checked.
-    pub async fn unsaved_state(&self, http: &HttpClient, caching: &[&str]) -> Option<String> {
+    pub async fn unsaved_state(&self, caching: &[&str]) -> Option<String> {
         self.issuer.as_ref()?;
         let outdated = self.outdated(&self.labels());
         let is_federated = self.layout.datacenters().len() > 1;
@@ -28,7 +28,7 @@ impl LocalFederation {
             let label = node.label();
             let is_caching = caching.contains(&label.as_str());
             let missing = match node.role {
-                NodeRole::Server if !has_snapshot(http, node).await => "snapshot",
+                NodeRole::Server if !has_snapshot(&self.http, node).await => "snapshot",
                 NodeRole::Client if is_federated && !self.has_file(node, FALLBACK_FILE).await => {
                     "fallback servers"
                 }

@@ -118,7 +118,7 @@ pub(super) fn registrations(node: &NodeLayout, layout: &FederationLayout) -> Vec
                 "timeout": CHECK_INTERVAL,
             },
         });
-        if layout.has_callers {
+        if layout.plan.has_callers {
             let wan =
                 json!({ "address": border::outside(instance.http()).ip(), "port": instance.port });
             definition["tagged_addresses"] = json!({ "wan": wan });
@@ -137,11 +137,11 @@ pub(super) fn registrations(node: &NodeLayout, layout: &FederationLayout) -> Vec
 /// failover therefore need an entry that disables it.
 pub(super) fn set_failover(config: &mut Value, node: &NodeLayout, layout: &FederationLayout) {
     let is_nearest = |failover: &PlannedFailover| *failover == PlannedFailover::Nearest;
-    let any_nearest = layout.services.iter().any(|service| is_nearest(&service.failover));
+    let any_nearest = layout.plan.services.iter().any(|service| is_nearest(&service.failover));
     if any_nearest {
         config["failover"] = with_error_response(json!({ "min_healthy": 1 }), layout);
     }
-    let entries = layout.services.iter().filter_map(|service| {
+    let entries = layout.plan.services.iter().filter_map(|service| {
         let to = match &service.failover {
             PlannedFailover::Nearest => return None,
             PlannedFailover::None if !any_nearest => return None,
@@ -157,7 +157,7 @@ pub(super) fn set_failover(config: &mut Value, node: &NodeLayout, layout: &Feder
 
 /// Lets errors move lookups if the drill has callers. The short hold-down time keeps their return within two minutes.
 fn with_error_response(mut policy: Value, layout: &FederationLayout) -> Value {
-    if layout.has_callers {
+    if layout.plan.has_callers {
         policy["on_errors"] = json!("move");
         policy["hold_down"] = json!("10s");
     }
@@ -166,11 +166,11 @@ fn with_error_response(mut policy: Value, layout: &FederationLayout) -> Value {
 
 /// Adds the service mesh to a server's configuration, if the plan has one.
 pub(super) fn set_mesh(config: &mut Value, node: &NodeLayout, layout: &FederationLayout) {
-    if !layout.mesh.is_empty() {
+    if !layout.plan.mesh.is_empty() {
         config["connect"] = json!({ "enabled": true });
         let http =
             json!({ "kind": "proxy-defaults", "name": "global", "config": { "protocol": "http" } });
-        add_entries(config, node, layout, Vec::from_iter(layout.has_callers.then_some(http)));
+        add_entries(config, node, layout, Vec::from_iter(layout.plan.has_callers.then_some(http)));
         add_entries(config, node, layout, proxies::intention_entries(layout));
     }
 }
@@ -178,7 +178,7 @@ pub(super) fn set_mesh(config: &mut Value, node: &NodeLayout, layout: &Federatio
 /// Lets a server write configuration entries: in the primary datacenter, or in each datacenter if
 /// there is none.
 fn add_entries(config: &mut Value, node: &NodeLayout, layout: &FederationLayout, new: Vec<Value>) {
-    if new.is_empty() || layout.primary.as_ref().is_some_and(|primary| *primary != node.dc) {
+    if new.is_empty() || layout.plan.primary.as_ref().is_some_and(|primary| *primary != node.dc) {
         return;
     }
     match &mut config["config_entries"]["bootstrap"] {

@@ -4,10 +4,13 @@ use std::{collections::BTreeMap, fs, io, path::Path};
 
 use serde::{Deserialize, Serialize};
 
-use crate::processes::{
-    credentials::{new_gossip_key, replace_file},
-    error::ProcessesError,
-    layout::FederationLayout,
+use crate::{
+    processes::{
+        credentials::{new_gossip_key, replace_file},
+        error::ProcessesError,
+        layout::FederationLayout,
+    },
+    wording::{counted, join},
 };
 
 pub(super) const FILE: &str = "run.json";
@@ -60,10 +63,8 @@ impl RunState {
             let dc = label.split_once('.').map_or(label.as_str(), |(_, dc)| dc);
             *counts.entry((dc, role)).or_default() += 1;
         }
-        let counts = counts.iter().map(|((dc, role), count)| match count {
-            1 => format!("1 {role} in {dc}"),
-            _ => format!("{count} {role}s in {dc}"),
-        });
-        counts.collect::<Vec<_>>().join(", ")
+        let parts =
+            counts.iter().map(|((dc, role), count)| format!("{} in {dc}", counted(*count, role)));
+        join(parts, ", ")
     }
 }

@@ -162,14 +162,11 @@ fn limit_changes(before: &[&DrillReport], after: &[&DrillReport]) -> Vec<LimitCh
         let shown = unmet.min_by_key(|limit| Reverse(limit.verdict)).or(all.next_back())?;
         Some(LimitOutcome { verdict: shown.verdict, measured: shown.measured.clone() })
     };
-    let mut changes: Vec<LimitChange> = names
-        .into_iter()
-        .map(|name| LimitChange {
-            what: name.to_owned(),
-            before: outcome(before, name),
-            after: outcome(after, name),
-        })
-        .collect();
+    let mut changes = Vec::from_iter(names.into_iter().map(|name| LimitChange {
+        what: name.to_owned(),
+        before: outcome(before, name),
+        after: outcome(after, name),
+    }));
     changes.sort_by_key(LimitChange::rank);
     changes
 }

@@ -67,14 +67,6 @@ pub(super) fn group(timeline: &[DrillEvent]) -> Vec<EventGroup<'_>> {
     groups
 }
 
-pub(super) fn kind_label(kind: EventKind) -> &'static str {
-    match kind {
-        EventKind::Done => "done",
-        EventKind::Seen => "seen",
-        EventKind::Decided => "decided",
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -101,11 +101,8 @@ pub fn archive(dir: &Path) -> Result<bool, FilesError> {
 
 /// Returns the names of the subdirectories in which runs of a drill have left reports: `NAME`, and `NAME-1` and so on of `-repeat`.
 pub fn runs_of(set: &Path, drill: &str) -> Vec<String> {
-    let names = set
-        .read_dir()
-        .into_iter()
-        .flatten()
-        .filter_map(|entry| entry.ok()?.file_name().into_string().ok());
+    let entries = set.read_dir().into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     let is_repetition = |name: &str| {
         name.rsplit_once('-')
             .is_some_and(|(start, number)| start == drill && number.parse::<usize>().is_ok())

@@ -45,17 +45,14 @@ fn properties(out: &mut String, report: &DrillReport) {
         ("version", report.version.clone()),
         ("operator", report.operator.clone()),
     ];
-    let metadata = metadata.into_iter().map(|(name, value)| (name.to_owned(), value));
-    let figures = report.figures.iter().map(|(name, value)| (name.clone(), value.to_string()));
-    let probes = report.probes.iter().map(|probe| ("probe".to_owned(), probe.clone()));
-    let faults = report
-        .faults
-        .iter()
-        .flat_map(FaultSpan::details)
-        .map(|(name, value)| (name.to_owned(), value));
+    let figures = report.figures.iter().map(|(name, value)| (name.as_str(), value.to_string()));
+    let probes = report.probes.iter().map(|probe| ("probe", probe.clone()));
+    let faults = report.faults.iter().flat_map(FaultSpan::details);
+    let faults = faults.map(|(name, value)| (name as &str, value));
+
     out.push_str("    <properties>\n");
-    for (name, value) in metadata.chain(probes).chain(faults).chain(figures) {
-        let name = escaped(&name);
+    for (name, value) in metadata.into_iter().chain(probes).chain(faults).chain(figures) {
+        let name = escaped(name);
         let value = escaped(&value);
         let _ = writeln!(out, "      <property name=\"{name}\" value=\"{value}\"/>");
     }

@@ -47,12 +47,12 @@ pub fn write(report: &DrillReport) -> String {
     let body = html! {
         (head::section(report))
         (plots::section(report))
-        (answers(report))
+        (sentences("What happened", Some("answers"), &report.answers))
         (effects(report))
         (limits(report))
         (figures_of(report))
         (timeline(report))
-        (findings(report))
+        (sentences("Findings", None, &report.findings))
         (origin(report))
     };
     document(&title, body).into_string()
@@ -105,12 +105,12 @@ fn verdict_cell(verdict: Verdict) -> Markup {
     html! { td.state { (result_icon(verdict)) span { (verdict.label().to_lowercase()) } } }
 }
 
-fn answers(report: &DrillReport) -> Markup {
+fn sentences(title: &str, class: Option<&str>, sentences: &[String]) -> Markup {
     html! {
-        @if !report.answers.is_empty() {
+        @if !sentences.is_empty() {
             section {
-                h2 { "What happened" }
-                ul.answers { @for answer in &report.answers { li { (answer) } } }
+                h2 { (title) }
+                ul class=[class] { @for sentence in sentences { li { (sentence) } } }
             }
         }
     }
@@ -202,23 +202,12 @@ fn event_list(all: &[event_groups::EventGroup<'_>]) -> Markup {
     html! {
         ol.timeline {
             @for group in all {
-                @let kind = event_groups::kind_label(group.kind);
+                @let kind = group.kind.to_string();
                 li class=[(group.kind == EventKind::Done).then_some("action")] {
                     span.at { (format!("{:.3}", group.from_seconds)) }
                     span class={ "kind " (kind) } { (kind) }
                     span.event { b title=(group.who.join(", ")) { (group.names()) } " " (group.text()) }
                 }
-            }
-        }
-    }
-}
-
-fn findings(report: &DrillReport) -> Markup {
-    html! {
-        @if !report.findings.is_empty() {
-            section {
-                h2 { "Findings" }
-                ul { @for finding in &report.findings { li { (finding) } } }
             }
         }
     }

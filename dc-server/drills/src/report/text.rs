@@ -2,7 +2,7 @@
 //! line.
 
 use crate::report::{
-    DrillReport, EventKind, FaultSpan, LimitResult, RequestSeries, Verdict,
+    DrillReport, EventKind, FaultSpan, LimitResult, Verdict,
     buckets::{TimeBucket, TimeBuckets},
     event_groups::{self, EventGroup},
     figures,
@@ -165,7 +165,7 @@ fn timeline(page: &mut TextPage, report: &DrillReport) {
         };
         page.row(&[
             (9, TextStyle::Plain, &format!("{:>9.3}", group.from_seconds)),
-            (7, style, event_groups::kind_label(group.kind)),
+            (7, style, &group.kind.to_string()),
             (widest, TextStyle::Plain, name),
             (0, TextStyle::Plain, &truncate(group.text())),
         ]);
@@ -196,20 +196,15 @@ fn columns(report: &DrillReport, buckets: &TimeBuckets, count_max: usize) -> Vec
     let all = report.datacenters();
     let shown = if all.len() > count_max { count_max - 1 } else { all.len() };
     let (shown, rest) = all.split_at(shown);
-    let mut columns: Vec<RateColumn> = shown
-        .iter()
-        .map(|dc| RateColumn {
-            title: (*dc).to_owned(),
-            buckets: buckets.aggregate(&report.series_of(dc)),
-        })
-        .collect();
+    let column = |title: String, datacenters: &[&str]| {
+        let series =
+            report.series.iter().filter(|series| datacenters.contains(&series.dc.as_str()));
+        RateColumn { title, buckets: buckets.aggregate(&Vec::from_iter(series)) }
+    };
+
+    let mut columns = Vec::from_iter(shown.iter().map(|dc| column((*dc).to_owned(), &[dc])));
     if !rest.is_empty() {
-        let series = report.series.iter().filter(|series| rest.contains(&series.dc.as_str()));
-        let series: Vec<&RequestSeries> = series.collect();
-        columns.push(RateColumn {
-            title: format!("{} others", rest.len()),
-            buckets: buckets.aggregate(&series),
-        });
+        columns.push(column(format!("{} others", rest.len()), rest));
     }
     columns
 }

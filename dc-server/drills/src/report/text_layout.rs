@@ -84,23 +84,18 @@ impl TextPage {
     pub(super) fn row(&mut self, cells: &[(usize, TextStyle, &str)]) {
         let taken: usize = cells.iter().rev().skip(1).map(|(width, ..)| width + CELL_GAP).sum();
         let left = self.width().saturating_sub(taken + CELL_GAP).max(LAST_CELL_MIN);
-        let columns: Vec<(usize, TextStyle, Vec<String>)> = cells
-            .iter()
-            .enumerate()
-            .map(|(i, (width, style, text))| {
-                let width = if i + 1 == cells.len() { left } else { *width };
-                (width, *style, wrap(text, width))
-            })
-            .collect();
+        let mut columns = Vec::new();
+        for (i, (width, style, text)) in cells.iter().enumerate() {
+            let width = if i + 1 == cells.len() { left } else { *width };
+            columns.push((width, *style, wrap(text, width)));
+        }
+
         let height = columns.iter().map(|(.., lines)| lines.len()).max().unwrap_or(0);
         for i in 0..height {
-            let line: Vec<(usize, TextStyle, String)> = columns
-                .iter()
-                .map(|(width, style, lines)| {
-                    (*width, *style, lines.get(i).cloned().unwrap_or_default())
-                })
-                .collect();
-            self.cells(&line);
+            let line = columns.iter().map(|(width, style, lines)| {
+                (*width, *style, lines.get(i).cloned().unwrap_or_default())
+            });
+            self.cells(&Vec::from_iter(line));
         }
     }
 

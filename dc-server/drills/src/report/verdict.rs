@@ -97,11 +97,10 @@ impl LimitResult {
 
     /// Adds the words for a limit that was exceeded.
     pub fn failing_as(self, failure: &str) -> Self {
-        if self.verdict == Verdict::Exceeded {
-            Self { failure: failure.to_owned(), ..self }
-        } else {
-            self
+        if self.verdict != Verdict::Exceeded {
+            return self;
         }
+        Self { failure: failure.to_owned(), ..self }
     }
 
     /// Makes a limit that was not met inconclusive, if the machine is the `cause`. Only for limits that depend on speed.

@@ -1,5 +1,7 @@
 //! Asks the federation where lookups will go, before a fault loses or drains a datacenter.
 
+use std::time::Duration;
+
 use topology::Datacenter;
 
 use super::{DrillClients, Runner};
@@ -13,12 +15,16 @@ use crate::{
     target::FaultTarget,
 };
 
+/// How long lookups may take to leave a lost datacenter.
+const FAILOVER_TIME: Duration = Duration::from_secs(5);
+
 impl<T: FaultTarget, C: DrillClients> Runner<'_, T, C> {
-    /// Asks for the forecast of the next fault, if that takes one healthy datacenter from a settled federation.
+    /// Records the forecast for a fault that is about to be injected. There is only one if the fault moves the lookups away
+    /// from exactly one healthy datacenter, and if the federation [is settled](Self::is_settled).
     pub(super) async fn ask_forecast(&mut self, fault: &DrillFault, affected: &AffectedTargets) {
         let now = self.now();
         forecast::end(&mut self.history.forecasts, now);
-        let dc = taken_datacenter(fault, affected, &self.history.datacenters);
+        let dc = vacated_datacenter(fault, affected, &self.history.datacenters);
         let Some(dc) = dc.filter(|dc| self.healthy.contains(dc) && self.is_settled()) else {
             return;
         };
@@ -27,15 +33,24 @@ impl<T: FaultTarget, C: DrillClients> Runner<'_, T, C> {
         let is_drained = fault.kind().lookups == LookupEffect::Drain;
         let target = ForecastTarget { dc: dc.clone(), is_drained };
         let goes_to_nearest = |service: &str| self.clients.goes_to_nearest(service);
-        let predictions = server.api.get(&target.path()).await.and_then(|report| {
+        let report = server.api.get(&format!("/v1/federation/failover?lose={dc}")).await;
+        let predictions = report.and_then(|report| {
             forecast::predictions(&report, &target, self.clients.services(), goes_to_nearest)
         });
-        let forecast =
-            RecordedForecast::new(target, self.history.faults.len(), self.now(), predictions);
-        self.history.forecasts.push(forecast);
+        // The forecast of a drain only becomes due when all agents report the datacenter as drained.
+        let due_at = if is_drained { Duration::MAX } else { self.now() + FAILOVER_TIME };
+        let due = due_at..Duration::MAX;
+        let fault = self.history.faults.len();
+        self.history.forecasts.push(RecordedForecast {
+            target: target.dc,
+            fault,
+            due,
+            predictions,
+        });
     }
 
-    /// While agents or links fail, a forecast would describe a state that is about to change.
+    /// Tells whether no active fault affects an agent or a link. During such a fault, a forecast would describe a state
+    /// that is about to change.
     fn is_settled(&self) -> bool {
         self.active.iter().all(|(index, fault)| {
             let nodes = &self.history.faults[*index].affected.nodes;
@@ -46,8 +61,8 @@ impl<T: FaultTarget, C: DrillClients> Runner<'_, T, C> {
     }
 }
 
-/// Returns the one datacenter that a fault takes from the lookups of all others.
-fn taken_datacenter<'a>(
+/// Returns the datacenter that no longer answers the lookups of the others during a fault; `None` unless there is exactly one.
+fn vacated_datacenter<'a>(
     fault: &DrillFault,
     affected: &AffectedTargets,
     all: &'a [Datacenter],
@@ -57,7 +72,7 @@ fn taken_datacenter<'a>(
     let has_whole = |side: &[NodeSelector], dc: &Datacenter| {
         side.iter().any(|nodes| nodes.dc == *dc && nodes.selection == NodeSelection::All)
     };
-    let is_taken = |dc: &&Datacenter| match fault {
+    let is_vacated = |dc: &&Datacenter| match fault {
         DrillFault::Nodes { kind, nodes } => match kind.lookups {
             LookupEffect::Drain => has_part(nodes, dc),
             LookupEffect::Maintenance => has_whole(nodes, dc),
@@ -69,14 +84,14 @@ fn taken_datacenter<'a>(
                 (has_whole(from, dc) && has_whole(to, other))
                     || affected.cut_links.contains(&(other.clone(), (*dc).clone()))
             };
-            // Of two datacenters, each one loses the other, so only the first side counts.
+            // A cut between the only two datacenters makes each one lose the other. The forecast is then about the side `from`.
             quality.cut
                 && flapping.is_none()
                 && has_part(from, dc)
                 && all.iter().filter(|other| other != dc).all(is_cut_from)
         }
     };
-    match Vec::from_iter(all.iter().filter(is_taken))[..] {
+    match Vec::from_iter(all.iter().filter(is_vacated))[..] {
         [only] => Some(only),
         _ => None,
     }

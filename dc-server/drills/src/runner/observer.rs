@@ -27,20 +27,21 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 pub(crate) struct HealthObserver {
-    agents: Vec<Agent>,
+    /// The agents that are watched.
+    pub(super) agents: Vec<Agent>,
     seen: Arc<Mutex<Observations>>,
     tasks: JoinSet<()>,
 }
 
 #[derive(Debug, Default)]
 struct Observations {
-    /// Only the changes, in order.
+    /// The observations that differ from the previous one of the same server and datacenter, in order.
     changes: Vec<HealthObservation>,
-    /// Why the last question to a server failed, by its label.
+    /// Why the last request to a server failed, by the label of the server.
     errors: BTreeMap<String, String>,
 }
 
-/// Returns all servers, and the other agents of datacenters without one.
+/// Returns the agents to ask for health: all servers, and the client agents of datacenters in which no server can be asked.
 pub(crate) fn reporting_agents(agents: &[Agent]) -> impl Iterator<Item = &Agent> {
     let is_server = |agent: &Agent| agent.endpoint.role == NodeRole::Server;
     let has_server = move |dc: &Datacenter| {
@@ -55,10 +56,6 @@ impl HealthObserver {
         let seen = Arc::<Mutex<Observations>>::default();
         let tasks = agents.iter().map(|agent| watch(agent.clone(), start, seen.clone())).collect();
         Self { agents, seen, tasks }
-    }
-
-    pub(super) fn agents(&self) -> impl Iterator<Item = &Agent> {
-        self.agents.iter()
     }
 
     /// Returns since when a server reports one of these states for a datacenter, or what it reports instead.
@@ -100,20 +97,15 @@ async fn watch(agent: Agent, start: Instant, seen: Arc<Mutex<Observations>>) {
     let mut known: BTreeMap<Datacenter, OpenEnum<Health>> = BTreeMap::new();
     let mut index = None;
     loop {
-        let path = format!(
-            "/v1/federation/status?index={}&wait={}s",
-            index.unwrap_or(0),
-            QUERY_WAIT.as_secs()
-        );
-        let states = match agent.api.get_with_index::<FederationStatus>(&path, QUERY_TIMEOUT).await
-        {
+        let wait = QUERY_WAIT.as_secs();
+        let path = format!("/v1/federation/status?index={}&wait={wait}s", index.unwrap_or(0));
+        let answer = agent.api.get_with_index::<FederationStatus>(&path, QUERY_TIMEOUT).await;
+        let states: Vec<_> = match answer {
             Ok((status, next)) => {
                 index = next;
                 seen.lock().errors.remove(server);
                 let remote = status.datacenters.into_iter().filter(|dc| !dc.own);
-                Vec::from_iter(
-                    remote.filter_map(|dc| Some((Datacenter::new(dc.name).ok()?, dc.health))),
-                )
+                remote.filter_map(|dc| Some((Datacenter::new(dc.name).ok()?, dc.health))).collect()
             }
             Err(error) => {
                 index = None;
@@ -124,15 +116,10 @@ async fn watch(agent: Agent, start: Instant, seen: Arc<Mutex<Observations>>) {
 
         for (of, health) in states {
             if known.insert(of.clone(), health.clone()).as_ref() != Some(&health) {
+                let at = start.elapsed();
+                let server = server.as_str().into();
                 let by = agent.endpoint.dc.clone();
-                let change = HealthObservation {
-                    at: start.elapsed(),
-                    server: server.as_str().into(),
-                    by,
-                    of,
-                    health,
-                };
-                seen.lock().changes.push(change);
+                seen.lock().changes.push(HealthObservation { at, server, by, of, health });
             }
         }
         if index.is_none() {

@@ -1,4 +1,4 @@
-//! The progress of a drill in the terminal, on the clock of the report: seconds since the first fault.
+//! Prints the progress of a drill in the terminal. As in the report, times are seconds since the first fault.
 
 use std::{cell::Cell, time::Duration};
 
@@ -18,7 +18,7 @@ impl<'a> Terminal<'a> {
         Self { progress, start, first_fault: Cell::new(None) }
     }
 
-    /// Prints the start of a fault. The first one starts the clock.
+    /// Prints the start of a fault. The times of all later lines count from the first fault.
     pub(crate) fn report_fault(&self, at: Duration, what: &str) {
         self.first_fault.set(self.first_fault.get().or(Some(at)));
         self.report_at(at, what);

@@ -11,7 +11,7 @@ use crate::{
     drill::{
         DrillError, forecast,
         history::{ExpectationResult, OBSERVATION_FACTOR},
-        script::{Expectation, ExpectedState, StateDescription},
+        script::{Expectation, ExpectedState, RECOVERY_FIGURE, StateDescription},
     },
     target::{FaultTarget, agent::Agent},
 };
@@ -19,7 +19,7 @@ use crate::{
 #[derive(Clone, Copy)]
 enum Condition<'a> {
     Expected(&'a ExpectedState),
-    /// The target is complete, and the requests of the clients succeed.
+    /// All processes or containers of the target are back, and the requests of the clients succeed.
     Recovered,
     /// The datacenters are healthy, and their drains have ended.
     Healthy,
@@ -31,10 +31,9 @@ impl<T: FaultTarget, C: DrillClients> Runner<'_, T, C> {
         &mut self,
         deadline: Instant,
     ) -> Result<Vec<String>, DrillError> {
+        let members = self.target.members();
         let has_servers = |dc: &Datacenter| {
-            self.target
-                .members()
-                .is_none_or(|all| all.get(dc).is_some_and(|names| !names.servers.is_empty()))
+            members.is_none_or(|all| all.get(dc).is_some_and(|names| !names.servers.is_empty()))
         };
         let is_observed =
             |dc: &&Datacenter| has_servers(dc) && self.remote_servers(dc).next().is_some();
@@ -66,7 +65,7 @@ impl<T: FaultTarget, C: DrillClients> Runner<'_, T, C> {
             ExpectedState::Drain(dc, "drained") => {
                 forecast::record_drained(&mut self.history.forecasts, dc, met_at);
             }
-            // A practice ends by itself.
+            // A practice has no action that clears it. The servers have ended it, so only the history has to be updated.
             ExpectedState::Drain(_, "returned") => {
                 self.clear(|fault| fault.kind().clear.is_none()).await?
             }
@@ -81,7 +80,8 @@ impl<T: FaultTarget, C: DrillClients> Runner<'_, T, C> {
         Ok(())
     }
 
-    /// Waits until everything is as before the faults, if all are cleared and that has not been awaited yet.
+    /// Waits until everything is as it was before the faults. Does nothing while a fault is still in place, or if the runner
+    /// has already waited for the recovery from all faults.
     pub(super) async fn await_recovery(&mut self) -> Result<(), DrillError> {
         let is_awaited = self.history.faults.iter().all(|fault| fault.recovered_at.is_some());
         if !self.active.is_empty() || is_awaited {
@@ -101,17 +101,17 @@ impl<T: FaultTarget, C: DrillClients> Runner<'_, T, C> {
         Ok(())
     }
 
-    /// Returns the running servers that neither belong to a datacenter nor stand in it.
+    /// Returns the running servers that neither belong to `dc` nor have their site there.
     pub(super) fn remote_servers(&self, dc: &Datacenter) -> impl Iterator<Item = &Agent> {
-        self.observer.agents().filter(move |agent| !agent.is_in(dc) && self.is_running(agent))
+        self.observer.agents.iter().filter(move |agent| !agent.is_in(dc) && self.is_running(agent))
     }
 
     fn is_running(&self, agent: &Agent) -> bool {
         !agent.api.origin.is_down() && !self.history.is_affected(&agent.endpoint.label)
     }
 
-    /// Waits beyond the limit until all conditions hold together, and records since when each one does. Returns the latest
-    /// of these times.
+    /// Waits until all conditions hold at the same time, and records since when each one has held. Returns the latest of these
+    /// times, or `None` if the runner gave up. It waits longer than the limit, to measure by how much the limit is exceeded.
     async fn wait_for(
         &mut self,
         conditions: &[Condition<'_>],
@@ -136,7 +136,7 @@ impl<T: FaultTarget, C: DrillClients> Runner<'_, T, C> {
             for (condition, result) in conditions.iter().zip(&mut results) {
                 (result.met_at, result.missing) =
                     match self.check(*condition, &mut settled_at).await {
-                        // The state may be older than the fault.
+                        // A state that was already reached before the faults changed counts as reached at that change.
                         Ok(at) => (result.met_at.or(Some(at.max(since))), String::new()),
                         Err(missing) => (None, missing),
                     };
@@ -158,19 +158,16 @@ impl<T: FaultTarget, C: DrillClients> Runner<'_, T, C> {
         Ok(met_at)
     }
 
-    /// Returns when the faults last began to change, and how long the target took for that change. All times of a report count
-    /// from the first, so a limit grows by the second.
+    /// Returns when the last injection or clearing of a fault began, and how long the target took to carry it out. The report
+    /// measures from the beginning, so the caller extends its time limit by that overhead.
     fn last_change(&self) -> (Duration, Duration) {
         let changed_at = self.history.last_change();
-        if let Some(fault) =
-            self.history.faults.last().filter(|fault| fault.injected_at == changed_at)
-        {
+        let faults = &self.history.faults;
+        if let Some(fault) = faults.last().filter(|fault| fault.injected_at == changed_at) {
             return (fault.started_at, changed_at - fault.started_at);
         }
-        let last = self
-            .cleared
-            .iter()
-            .filter(|(index, _)| self.history.faults[**index].cleared_at == Some(changed_at));
+        let last =
+            self.cleared.iter().filter(|(index, _)| faults[**index].cleared_at == Some(changed_at));
         (changed_at, last.map(|(_, cleared)| cleared.overhead).sum())
     }
 
@@ -182,23 +179,24 @@ impl<T: FaultTarget, C: DrillClients> Runner<'_, T, C> {
             1 => " after the fault".to_owned(),
             number => format!(" after fault {number}"),
         };
-        match condition {
-            Condition::Expected(state) => state.describe(),
-            Condition::Recovered => StateDescription {
-                is_about_causeway: !C::IS_APPLICATION,
-                ..StateDescription::recovery(
-                    format!("{subject} has recovered{after}"),
-                    format!("{subject} did not recover in time{after}"),
-                )
-            },
-            Condition::Healthy => StateDescription::recovery(
+        let (what, failure, is_about_causeway) = match condition {
+            Condition::Expected(state) => return state.describe(),
+            Condition::Recovered => (
+                format!("{subject} has recovered{after}"),
+                format!("{subject} did not recover in time{after}"),
+                !C::IS_APPLICATION,
+            ),
+            Condition::Healthy => (
                 format!("all datacenters are healthy again{after}"),
                 format!("the datacenters were not healthy again in time{after}"),
+                true,
             ),
-        }
+        };
+        StateDescription { what, failure, figure: RECOVERY_FIGURE, is_about_causeway }
     }
 
-    /// Returns since when a condition holds, or what is missing. `settled_at` keeps since when the target is complete.
+    /// Returns since when a condition holds, or what is missing. Between the calls of one wait, `settled_at` remembers since
+    /// when all processes or containers of the target have been back.
     async fn check(
         &mut self,
         condition: Condition<'_>,

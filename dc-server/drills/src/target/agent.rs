@@ -6,7 +6,7 @@ use answers::{OpenEnum, agent::AgentSelf, drain::DrainStatus};
 use bytes::Bytes;
 use hyper::Method;
 use serde::de::DeserializeOwned;
-use topology::{Datacenter, NodeRole, drain::DrainState, site::SITE_TAG};
+use topology::{Datacenter, drain::DrainState, site::SITE_TAG};
 
 use super::{
     origin::Origin,
@@ -33,15 +33,15 @@ pub(crate) struct AgentApi {
 pub(crate) enum AgentAccess {
     /// From this machine, with the user's token and certificates.
     Direct(HttpClient),
-    /// From within the agent's own container, so its certificate is not verified.
+    /// From within the agent's own container. The agent's certificate is not verified there.
     Companion { is_tls: bool, token: Option<String> },
 }
 
 #[derive(Debug, Clone)]
 pub struct Agent {
     pub(crate) api: AgentApi,
-    /// Its label ends with the datacenter in which it stands, and `dc` is the one to which it belongs. They differ for a
-    /// server with a site.
+    /// The label ends with the datacenter in which the agent runs, and `dc` is the datacenter to which the agent belongs. The
+    /// two differ for a server with a site.
     pub(crate) endpoint: Arc<AgentEndpoint>,
     pub(crate) site: Option<Datacenter>,
     pub(crate) primary: Option<Datacenter>,
@@ -63,14 +63,13 @@ impl From<AgentError> for String {
 }
 
 impl Agent {
-    /// Describes an agent that this machine reaches.
-    pub(crate) fn direct(http: &HttpClient, endpoint: &Arc<AgentEndpoint>) -> Self {
-        let api = AgentApi {
-            origin: Origin::Host,
-            address: endpoint.http,
-            access: AgentAccess::Direct(http.clone()),
-        };
-        Self { api, endpoint: endpoint.clone(), site: None, primary: None }
+    /// Describes agents that this machine reaches.
+    pub(crate) fn all_direct(http: &HttpClient, endpoints: &[Arc<AgentEndpoint>]) -> Vec<Self> {
+        let agents = endpoints.iter().map(|endpoint| {
+            let api = AgentApi::direct(http, endpoint.http);
+            Self { api, endpoint: endpoint.clone(), site: None, primary: None }
+        });
+        agents.collect()
     }
 
     /// Tells whether the agent belongs to a datacenter, or stands in it.
@@ -80,6 +79,10 @@ impl Agent {
 }
 
 impl AgentApi {
+    pub(crate) fn direct(http: &HttpClient, address: SocketAddr) -> Self {
+        Self { origin: Origin::Host, address, access: AgentAccess::Direct(http.clone()) }
+    }
+
     /// Asks the agent who it is.
     pub(crate) async fn identify(self) -> Result<Agent, AgentError> {
         let text = self.call(Method::GET, "/v1/agent/self", ANSWER_TIMEOUT).await?.text;
@@ -88,16 +91,9 @@ impl AgentApi {
             .filter(|it: &AgentSelf| it.config.causeway_version.is_some());
         let AgentSelf { config, member, .. } =
             answer.ok_or("it is not an agent of Causeway".to_owned())?;
-        let endpoint = AgentEndpoint {
-            label: format!("{}.{}", config.node_name, config.datacenter),
-            dc: config.datacenter,
-            role: if config.server { NodeRole::Server } else { NodeRole::Client },
-            http: self.address,
-            dns: None,
-        };
         Ok(Agent {
+            endpoint: Arc::new(AgentEndpoint::of(&config, self.address)),
             api: self,
-            endpoint: Arc::new(endpoint),
             site: Datacenter::new(member.tag(SITE_TAG)).ok(),
             primary: Datacenter::new(config.primary_datacenter).ok(),
         })

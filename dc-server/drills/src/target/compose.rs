@@ -238,10 +238,8 @@ impl ApplicationTarget for ComposeTarget {
 
     fn stand_ins(&self, place: &Place) -> Vec<Place> {
         let Some(index) = self.index_of(&place.origin) else { return Vec::new() };
-        members::stand_ins(&self.members, &self.members[index])
-            .into_iter()
-            .map(Member::to_place)
-            .collect()
+        let stand_ins = members::stand_ins(&self.members, &self.members[index]);
+        stand_ins.into_iter().map(Member::to_place).collect()
     }
 
     async fn prepare(
@@ -275,10 +273,8 @@ impl ApplicationTarget for ComposeTarget {
                 self.members[index].require(CompanionNeed::Requests);
             }
         }
-        attach_companions(&mut self.members, &self.image)
-            .await
-            .map(drop)
-            .map_err(DrillError::Project)
+        attach_companions(&mut self.members, &self.image).await.map_err(DrillError::Project)?;
+        Ok(())
     }
 
     fn container_ids(&self) -> Vec<String> {
@@ -350,13 +346,9 @@ impl FaultTarget for ComposeTarget {
     async fn inspect(&mut self) -> Result<Vec<TargetEvent>, DrillError> {
         self.refresh().await?;
         // An agent without a label that has just started may belong to the datacenter of a fault.
-        if self.members.iter().any(|it| {
-            it.container.is_running()
-                && it.has_run
-                && !it.container.state.paused
-                && !it.is_examined
-                && it.place.is_none()
-        }) {
+        let is_unplaced =
+            |member: &Member| member.has_run && !member.is_examined && member.place.is_none();
+        if self.members.iter().any(|member| member.container.is_active() && is_unplaced(member)) {
             self.locate().await?;
         }
         self.check_faults().map_err(DrillError::FaultEnded)?;

@@ -2,7 +2,7 @@
 //!
 //! A container that has stopped loses its companion, and gets a new one once it runs again. Its links are intact in between.
 
-use std::{collections::BTreeMap, io};
+use std::{collections::BTreeMap, io, net::Ipv4Addr};
 
 use futures::future::try_join_all;
 use topology::link::LinkQuality;
@@ -44,17 +44,18 @@ impl ContainerLinks {
         faults: &[&LinkFault],
     ) -> Result<(), DrillError> {
         self.companions.retain(|label, _| federation.running_container(label).is_some());
-        let nodes = LinkedNode::all(federation.layout());
+        let nodes = LinkedNode::all(&federation.layout);
         let routes_of = |from: &LinkedNode| {
-            let impaired = nodes.iter().map(|to| (to, federation.link_quality(from, to, faults)));
-            let impaired = impaired.filter(|(_, quality)| *quality != LinkQuality::default());
-            let addresses =
-                impaired.flat_map(|(to, quality)| to.addresses().map(move |to| (to, quality)));
-            Vec::from_iter(addresses.map(|(to, udp)| ImpairedRoute {
-                to: to.into(),
-                udp,
-                other: udp,
-            }))
+            let mut routes = Vec::new();
+            for receiver in &nodes {
+                let quality = federation.link_quality(from, receiver, faults);
+                let route =
+                    |to: Ipv4Addr| ImpairedRoute { to: to.into(), udp: quality, other: quality };
+                if quality != LinkQuality::default() {
+                    routes.extend(receiver.addresses().map(route));
+                }
+            }
+            routes
         };
         let wanted = BTreeMap::from_iter(nodes.iter().map(|from| (&from.label, routes_of(from))));
 
@@ -66,12 +67,9 @@ impl ContainerLinks {
             missing.filter_map(|(label, _)| Some((*label, federation.running_container(label)?)));
         let started =
             try_join_all(missing.map(|(label, container)| self.attach(label, container))).await?;
-        self.companions.extend(
-            started
-                .into_iter()
-                .flatten()
-                .map(|(label, companion)| (label, (companion, Vec::new()))),
-        );
+        for (label, companion) in started.into_iter().flatten() {
+            self.companions.insert(label, (companion, Vec::new()));
+        }
 
         let changed =
             self.companions.iter_mut().filter(|(label, (_, routes))| *routes != wanted[label]);
@@ -95,7 +93,7 @@ impl ContainerLinks {
         if container.process().await.is_none() {
             return Ok(None);
         }
-        let role = CompanionRole::Links { container: container.id(), has_ipv6: false };
+        let role = CompanionRole::Links { container: &container.0, has_ipv6: false };
         Ok(Some((label.to_owned(), CompanionConnection::start(&self.image, role).await?)))
     }
 }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::wording::counted;
+
 const BYPASS_HINT: &str = "Probe across the link, with large responses for a limited MTU. Traffic through a published port or \
                            through a container without a datacenter passes: label such a container";
 
@@ -63,25 +65,23 @@ impl FaultEvidence {
 
     /// Says what the fault has done.
     pub(crate) fn describe(&self) -> Result<String, MissedFault> {
-        let count = |number: u64, noun: &str| {
-            format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-        };
+        let packets = |count: u64| counted(count as usize, "packet");
         match self.effect {
             ObservedEffect::Containers(_) if self.hit.is_empty() => Err(MissedFault {
                 effect: "hit no container",
                 hint: "The selected containers were already down or in maintenance",
             }),
             ObservedEffect::Containers(verb) => {
-                Ok(format!("{verb} {}", count(self.hit.len() as u64, "container")))
+                Ok(format!("{verb} {}", counted(self.hit.len(), "container")))
             }
             ObservedEffect::Packets(PacketCounts { dropped: 0, delayed: 0, .. }) => {
                 Err(MissedFault { effect: "touched no packet", hint: BYPASS_HINT })
             }
             ObservedEffect::Packets(PacketCounts { dropped, delayed: 0, .. }) => {
-                Ok(format!("dropped {}", count(dropped, "packet")))
+                Ok(format!("dropped {}", packets(dropped)))
             }
             ObservedEffect::Packets(PacketCounts { dropped, delayed, .. }) => {
-                Ok(format!("delayed {}, and dropped {dropped}", count(delayed, "packet")))
+                Ok(format!("delayed {}, and dropped {dropped}", packets(delayed)))
             }
             ObservedEffect::Indirect(ref effect) => effect.clone().ok_or(MissedFault {
                 effect: "had no visible effect",

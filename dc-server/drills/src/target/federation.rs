@@ -19,9 +19,9 @@ use crate::{
         script::{DrillFault, NodeSelector},
         workload::{DrillTargets, LOCAL_LOCK},
     },
-    http_client::HttpClient,
     processes::{
-        ExitedNode, LocalFederation,
+        LocalFederation,
+        error::ExitedNode,
         faults::{FaultKind, FaultScope},
         links::LinkFault,
     },
@@ -29,9 +29,8 @@ use crate::{
 
 pub(crate) struct TestFederation<'a> {
     pub(crate) nodes: &'a mut LocalFederation,
-    http: HttpClient,
     agents: Vec<Agent>,
-    /// Tells who holds the locks, and learns which links are cut.
+    /// The target reads the holders of the locks from it, and writes the links that are cut to it.
     live: Arc<LiveStatus>,
     inventory: FederationInventory,
     /// `None` for processes, whose packets pass a relay.
@@ -52,15 +51,14 @@ impl<'a> TestFederation<'a> {
     /// Gives the links between containers the quality that the plan describes.
     pub(crate) async fn open(
         nodes: &'a mut LocalFederation,
-        http: &HttpClient,
         targets: &DrillTargets,
         live: Arc<LiveStatus>,
     ) -> Result<Self, DrillError> {
+        let agents = Agent::all_direct(&nodes.http, &targets.agents);
         let mut federation = Self {
             container_links: ContainerLinks::open(nodes).await?,
             nodes,
-            http: http.clone(),
-            agents: targets.agents.iter().map(|endpoint| Agent::direct(http, endpoint)).collect(),
+            agents,
             live,
             inventory: FederationInventory::new(),
             active: BTreeMap::new(),
@@ -76,7 +74,7 @@ impl<'a> TestFederation<'a> {
             DrillFault::Link { from, to, both, quality, .. } => (from, to, *both, *quality),
             DrillFault::Nodes { nodes, .. } => {
                 let mut labels = select(nodes, &self.inventory);
-                // The proxies of an agent have their own turns.
+                // A selector also selects the proxies of an agent, but each proxy is restarted in a step of its own.
                 if kind.scope.is_one_by_one() {
                     labels.retain(|label| nodes.iter().any(|node| node.to_string() == *label));
                 }
@@ -129,7 +127,7 @@ impl FaultTarget for TestFederation<'_> {
     }
 
     async fn locate(&mut self) -> Result<(), DrillError> {
-        self.inventory = inventory::inventory(&self.http, self.nodes.layout()).await;
+        self.inventory = inventory::inventory(&self.nodes.http, &self.nodes.layout).await;
         for (dc, members) in &mut self.inventory {
             let holder = self.live.lock_holder(dc, LOCAL_LOCK);
             members.lock_holder = holder.and_then(|via| Some(via.label.rsplit_once('.')?.0.into()));
@@ -154,7 +152,7 @@ impl FaultTarget for TestFederation<'_> {
         let selected = self.select(fault).expect("the fault has a blast radius");
         let labels = selected.labels.clone();
         self.active.insert(number, selected);
-        (fault.kind().inject)(self.nodes, &self.http, &labels).await?;
+        (fault.kind().inject)(self.nodes, &labels).await?;
         self.update_links().await?;
         Ok(BTreeSet::new())
     }
@@ -165,7 +163,7 @@ impl FaultTarget for TestFederation<'_> {
         {
             // Processes that another fault has stopped stay down.
             let labels = &labels - &self.unresponsive_nodes();
-            clear(self.nodes, &self.http, &labels).await?;
+            clear(self.nodes, &labels).await?;
         }
         self.update_links().await?;
         Ok(ClearedFault::default())

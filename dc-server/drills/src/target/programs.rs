@@ -14,10 +14,10 @@ use topology::Datacenter;
 
 use super::{
     ClearedFault, FaultTarget,
-    agent::{Agent, AgentAccess, AgentApi},
+    agent::{Agent, AgentApi},
     application::{ApplicationLayout, ApplicationTarget, Obstacle},
     evidence::{FaultEvidence, ObservedEffect},
-    origin::{self, Origin, Place},
+    origin::{self, Place},
     request::quote,
     secrets,
 };
@@ -29,6 +29,7 @@ use crate::{
     },
     http_client::HttpClient,
     processes::faults::FaultScope,
+    wording::join,
 };
 
 /// Long enough to start virtual machines.
@@ -69,14 +70,13 @@ impl FaultPrograms {
         let mut datacenters = BTreeSet::new();
         for address in addresses {
             let error = |reason| DrillError::Agent { agent: format!("at {address}"), reason };
-            let access = AgentAccess::Direct(http.clone());
-            let api = AgentApi { origin: Origin::Host, address: *address, access };
+            let api = AgentApi::direct(http, *address);
             let known: Vec<Datacenter> = api.get("/v1/catalog/datacenters").await.map_err(error)?;
             let agent = api.identify().await.map_err(|it| error(it.to_string()))?;
             datacenters.extend(known.into_iter().chain([agent.endpoint.dc.clone()]));
             agents.push(agent);
         }
-        let names = Vec::from_iter(datacenters.iter().map(Datacenter::as_str)).join(", ");
+        let names = join(&datacenters, ", ");
         let labels = Vec::from_iter(agents.iter().map(|it| it.endpoint.label.as_str())).join(", ");
         let layout = ApplicationLayout {
             name: names.clone(),
@@ -97,7 +97,7 @@ impl FaultPrograms {
 
 /// Returns the environment variables that describe a fault.
 fn variables(fault: &DrillFault) -> Vec<(&'static str, String)> {
-    let list = |all: &[NodeSelector]| Vec::from_iter(all.iter().map(ToString::to_string)).join(" ");
+    let list = |all: &[NodeSelector]| join(all, " ");
     let mut variables = vec![("CAUSEWAY_FAULT", fault.kind().name.to_string())];
     match fault {
         DrillFault::Nodes { nodes, .. } => variables.push(("CAUSEWAY_TARGETS", list(nodes))),
@@ -112,8 +112,7 @@ fn variables(fault: &DrillFault) -> Vec<(&'static str, String)> {
 }
 
 fn assignments(fault: &DrillFault) -> String {
-    Vec::from_iter(variables(fault).iter().map(|(name, value)| format!("{name}={value:?}")))
-        .join(" ")
+    join(variables(fault).iter().map(|(name, value)| format!("{name}={value:?}")), " ")
 }
 
 async fn run(script: &str, fault: &DrillFault) -> Result<String, String> {
@@ -160,13 +159,8 @@ impl FaultTarget for FaultPrograms {
             result.map_err(|reason| DrillError::Inject { fault: fault.to_string(), reason })?;
 
         let done = output.lines().find(|line| line.starts_with(DONE_PREFIX));
-        self.active.insert(
-            number,
-            (
-                fault.clone(),
-                done.map(|line| format!("-inject printed \"{}\"", quote(&secrets::hide(line)))),
-            ),
-        );
+        let done = done.map(|line| format!("-inject printed \"{}\"", quote(&secrets::hide(line))));
+        self.active.insert(number, (fault.clone(), done));
         Ok(BTreeSet::new())
     }
 

@@ -27,7 +27,10 @@ use tokio::{
     time::timeout,
 };
 
-use crate::drill::workload::dns;
+use crate::{
+    drill::workload::dns,
+    wording::{excerpt, join},
+};
 
 /// Maximum size of a response: a list of a million records.
 const BODY_LEN_MAX: usize = 256 << 20;
@@ -99,11 +102,7 @@ impl NetworkRequest {
 pub(crate) fn quote(text: &str) -> String {
     let words = text.split(|c: char| c.is_whitespace() || c.is_control());
     let words = words.filter(|word| !word.is_empty());
-    let line = Vec::from_iter(words.take(QUOTE_LEN_MAX)).join(" ");
-    match line.char_indices().nth(QUOTE_LEN_MAX) {
-        Some((end, _)) => format!("{}...", &line[..end]),
-        None => line,
-    }
+    excerpt(join(words.take(QUOTE_LEN_MAX), " "), QUOTE_LEN_MAX)
 }
 
 fn port_of(uri: &Uri) -> u16 {
@@ -163,11 +162,8 @@ impl HttpRequest {
         let mut reply = reply.map_err(|error| error.to_string())?;
         let body = reply.read(BODY_LEN_MAX).await.map_err(|error| error.to_string())?;
         let text = String::from_utf8_lossy(&body).into_owned();
-        let index = reply
-            .head
-            .headers
-            .get("x-consul-index")
-            .and_then(|index| index.to_str().ok()?.parse().ok());
+        let index = reply.head.headers.get("x-consul-index");
+        let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
         Ok(Reply { status: Some(reply.head.status.as_u16()), text, index })
     }
 

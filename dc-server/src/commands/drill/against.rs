@@ -9,14 +9,12 @@ use cli::{
     interrupt::Interrupt,
 };
 use drills::{
-    drill::{
-        summary::{self, RunMetadata},
-        workload::DrillTargets,
-    },
+    drill::{summary, workload::DrillTargets},
     external,
     http_client::HttpClient,
     processes::progress::ProgressReporter,
     report::DrillReport,
+    wording::join,
 };
 use tokio::time::{Instant, sleep};
 
@@ -29,13 +27,7 @@ pub(super) struct ExternalFederation {
     /// In the order of the URLs.
     pub(super) agents: Vec<SocketAddr>,
     urls: String,
-    targets: DrillTargets,
-}
-
-impl ExternalFederation {
-    pub(super) fn has_services(&self) -> bool {
-        !self.targets.services.is_empty()
-    }
+    pub(super) targets: DrillTargets,
 }
 
 /// Runs the client workload until Ctrl-C or the end of the duration.
@@ -102,13 +94,10 @@ pub(super) async fn monitor(
     end: impl Future<Output = ()>,
 ) -> anyhow::Result<DrillReport> {
     let ExternalFederation { http, urls, targets, .. } = federation;
-    let targets_text = describe_targets(targets);
-    let metadata = RunMetadata {
-        plan: urls.clone(),
-        environment: targets_text.clone(),
-        ..context.metadata(name, about)
-    };
-    context.progress.step(&format!("monitoring {targets_text}"));
+    let environment = describe_targets(targets);
+    context.progress.step(&format!("monitoring {environment}"));
+    let header =
+        DrillReport { plan: urls.clone(), environment, ..context.report_header(name, about) };
     let end = async {
         tokio::select! {
             () = interrupt.wait() => (),
@@ -126,7 +115,7 @@ pub(super) async fn monitor(
             context.progress.step(&format!("could not remove: {}", remaining.join(", ")));
         },
     }
-    Ok(summary::report(metadata, &history))
+    Ok(summary::report(header, &history))
 }
 
 /// Adds the usual port to a URL that has none.
@@ -152,12 +141,11 @@ async fn resolve(url: &str) -> anyhow::Result<SocketAddr> {
 }
 
 fn describe_targets(targets: &DrillTargets) -> String {
-    let names = |all: Vec<String>| all.join(", ");
-    let agents = names(targets.agents.iter().map(|entry| entry.label.clone()).collect());
-    let datacenters = names(targets.datacenters().iter().map(ToString::to_string).collect());
+    let agents = join(targets.agents.iter().map(|agent| &agent.label), ", ");
+    let datacenters = join(targets.datacenters(), ", ");
     let services = match targets.services.len() {
         0 => "no services".to_owned(),
-        _ => names(targets.services.keys().map(ToString::to_string).collect()),
+        _ => join(targets.services.keys(), ", "),
     };
     format!("{datacenters} through {agents}; services: {services}")
 }

@@ -10,7 +10,7 @@ use drills::{
         steps::{ApplicationDrill, DrillRequest, StepsError, TargetChoice},
     },
     drill::{
-        random,
+        random::Overlap,
         script::{DrillScript, DrillSource},
     },
     processes::progress::ProgressReporter,
@@ -25,7 +25,7 @@ use primitives::duration;
 use topology::{Datacenter, plan::TopologyPlan};
 
 use super::{
-    DrillContext, DrillTask, against, embedded_drill, file_task, random_time, read_text,
+    DrillContext, DrillTask, against, embedded_drill, file_task, random_task, read_text,
     repetitions, series::run_drills, target_datacenter, turns::Turns,
 };
 
@@ -305,15 +305,7 @@ fn select_tasks(
     Ok(match positional {
         ["run" | "validate"] => vec![embedded_drill("lose-datacenter")?],
         ["run" | "validate", file] => vec![file_task(file)?],
-        ["random"] => {
-            let text = random::generate(
-                plan,
-                context.seed,
-                random_time(context.args)?,
-                random::Overlap::None,
-            );
-            vec![DrillTask { name: "random".to_owned(), text, source: DrillSource::Random }]
-        }
+        ["random"] => vec![random_task(context, plan, Overlap::None)?],
         ["all"] => DrillScript::all_embedded()
             .map(|(name, _)| embedded_drill(name))
             .collect::<Result<_, _>>()?,

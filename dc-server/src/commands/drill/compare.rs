@@ -6,7 +6,7 @@ use anyhow::bail;
 use cli::flags::{self, ArgumentCount, Flag};
 use drills::report::{compare, files};
 
-use super::output;
+use super::output::{self, ReportFormat};
 
 const USAGE: &str = "\
 Usage: causeway drill compare [options] BEFORE AFTER
@@ -37,13 +37,9 @@ pub(super) fn run(args: &[String]) -> anyhow::Result<ExitCode> {
     };
     let comparison =
         compare::compare(&files::read(Path::new(before))?, &files::read(Path::new(after))?);
-    match args.value("format") {
-        None | Some("pretty") => print!(
-            "{}",
-            compare::write(&comparison, output::text_format(output::stdout_terminal()))
-        ),
-        Some("json") => println!("{}", serde_json::to_string_pretty(&comparison)?),
-        Some(other) => bail!("invalid -format {other:?}: use pretty or json"),
+    match ReportFormat::select(&args, output::stdout_terminal())?.text() {
+        Some(format) => print!("{}", compare::write(&comparison, format)),
+        None => println!("{}", serde_json::to_string_pretty(&comparison)?),
     }
     Ok(if comparison.passed { ExitCode::SUCCESS } else { ExitCode::from(REGRESSION) })
 }

@@ -7,7 +7,7 @@ use drills::{
     drill::{
         history::{DrillHistory, SkippedStep},
         script::{DrillFault, DrillScript, DrillSource, ScriptContext},
-        summary::{self, RunMetadata},
+        summary,
     },
     federation_drill,
     processes::{
@@ -43,10 +43,10 @@ pub(super) async fn run_drill(
         bail!("{} exists from an earlier drill: remove it, or use another -dir", dir.display());
     }
     check(&script, &config).with_context(drill)?;
-    let metadata = RunMetadata {
+    let header = DrillReport {
         plan: plan_name,
         environment: describe_plan(&plan),
-        ..context.metadata(&script.name, &script.about)
+        ..context.report_header(&script.name, &script.about)
     };
     let mut federation = if args.is_set("containers") {
         start_containers(context, &script, config).await?
@@ -64,7 +64,7 @@ pub(super) async fn run_drill(
         biased;
         () = interrupt.wait() => Ok(None),
         history = federation_drill::run(&script, &mut federation, &run_context) => {
-            let report = history.map(|it| Some(report_with_skipped(metadata, it, removed_steps, task.source)));
+            let report = history.map(|it| Some(report_with_skipped(header, it, removed_steps, task.source)));
             report.map_err(anyhow::Error::from)
         }
     };
@@ -81,7 +81,7 @@ pub(super) async fn run_drill(
 
 /// Builds the report of a test federation. `removed_steps` has the steps for which its plan had nothing to act on.
 fn report_with_skipped(
-    metadata: RunMetadata,
+    header: DrillReport,
     mut history: DrillHistory,
     mut removed_steps: Vec<SkippedStep>,
     source: DrillSource,
@@ -91,7 +91,7 @@ fn report_with_skipped(
         DrillSource::Random => removed_steps.append(&mut history.skipped_steps),
         DrillSource::BuiltIn => {}
     }
-    let mut report = summary::report(metadata, &history);
+    let mut report = summary::report(header, &history);
     report.findings.extend(removed_steps.iter().map(|step| format!("Left out: {step}")));
     report
 }

@@ -56,7 +56,7 @@ pub(super) async fn run(
     let Some(agent) = federation.agents.first().copied() else { bail!("no agent: set -against") };
     let practice = Practice { http: federation.http.clone(), agent, dc };
     let before = practice.result().await?;
-    if !federation.has_services() {
+    if federation.targets.services.is_empty() {
         context.progress.step(&format!("Warning: the practice will not pass: {NO_SERVICES}."));
     }
     practice.start(context).await?;
@@ -83,7 +83,7 @@ pub(super) async fn run(
         format!("the practice may still be running: end it with `causeway federation return {dc}`")
     });
     let mut report = ended.and(report)?;
-    if !federation.has_services() {
+    if federation.targets.services.is_empty() {
         let found = Measurement::Missing(NO_SERVICES.to_owned());
         report.add_limits([LimitResult::new("no service lookup fails", "0", found)]);
     }

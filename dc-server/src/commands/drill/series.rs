@@ -65,7 +65,7 @@ pub(super) async fn run_drills<T: DrillPlan>(
         if count > 1 {
             context.progress.step(&format!("\n{drill} ({} of {count})", run + 1));
         }
-        let began = context.metadata(drill, "").began;
+        let began = context.report_header(drill, "").began;
         let unfinished = |report| task.describe(DrillReport { began: began.clone(), ..report });
         match run_one(task, &name, &mut interrupt).await {
             Ok(RunEnd::Completed(report)) => {
@@ -163,7 +163,7 @@ fn replace_earlier_reports(
 }
 
 pub(super) fn no_result(context: &DrillContext<'_>, drill: &str, reason: &str) -> DrillReport {
-    summary::without_result(context.metadata(drill, "No result"), reason.to_owned(), None)
+    summary::without_result(context.report_header(drill, "No result"), reason.to_owned(), None)
 }
 
 /// Returns the report of a drill that an error has just ended. It is inconclusive if other work explains a timeout.
@@ -175,7 +175,7 @@ pub(super) fn after_error(
     let may_be_timeout = error.downcast_ref().is_some_and(DrillError::may_be_timeout);
     let load = context.load.since(Instant::now() - TIMEOUT_PERIOD);
     let cause = load.explain_all().filter(|_| may_be_timeout);
-    summary::without_result(context.metadata(drill, "No result"), format!("{error:#}"), cause)
+    summary::without_result(context.report_header(drill, "No result"), format!("{error:#}"), cause)
 }
 
 fn show(context: &DrillContext<'_>, report: &DrillReport, name: &str) -> anyhow::Result<()> {

@@ -4,9 +4,15 @@
 //! The report is saved after each turn, with the remaining turns as not tested. So even after a crash, no file says that the
 //! drill has passed.
 
+use std::pin::pin;
+
 use cli::interrupt::Interrupt;
 use drills::{
-    application::steps::{ApplicationDrill, StepsError},
+    application::{
+        self,
+        steps::{ApplicationDrill, StepsError},
+        summary,
+    },
     drill::DrillError,
     processes::progress::ProgressReporter,
     report::{
@@ -14,13 +20,15 @@ use drills::{
         datacenters::{self, LeftOutDatacenter},
         files,
     },
+    runner::RunContext,
     target::application::ApplicationTarget,
 };
+use time::OffsetDateTime;
+use tokio_util::sync::CancellationToken;
 use topology::Datacenter;
 
 use super::{
     DrillContext,
-    application_run::{plan_name, run_drill},
     series::{DrillPlan, RunEnd, after_error, no_result},
 };
 
@@ -166,4 +174,42 @@ fn without_result(
     let report = no_result(context, &drill.script.name, reason);
     let report = DrillReport { plan: plan_name(drill, target), ..report };
     DatacenterReport { name: drill.dc.to_string(), report }
+}
+
+/// Returns the name by which `drill compare` matches reports.
+fn plan_name(drill: &ApplicationDrill, target: &impl ApplicationTarget) -> String {
+    format!("{} with -dc={}", target.layout().name, drill.dc)
+}
+
+/// Runs one turn. After Ctrl-C, it clears the faults and returns `None`.
+async fn run_drill(
+    context: &DrillContext<'_>,
+    drill: &ApplicationDrill,
+    target: &mut impl ApplicationTarget,
+    interrupt: &mut Interrupt,
+) -> anyhow::Result<Option<DrillReport>> {
+    let header = DrillReport {
+        plan: plan_name(drill, target),
+        environment: target.layout().description.clone(),
+        ..context.report_header(&drill.script.name, &drill.script.about)
+    };
+    let stop = CancellationToken::new();
+    let random = OffsetDateTime::now_utc().nanosecond().into();
+    let run_context =
+        RunContext { progress: &context.progress, interrupt: &stop, load: &context.load };
+    let mut running = pin!(application::run(drill, target, &run_context, random));
+    let result = tokio::select! {
+        biased;
+        () = interrupt.wait() => {
+            context.progress.step("interrupted: clearing the faults");
+            stop.cancel();
+            running.await.and(Err(DrillError::Interrupted))
+        }
+        result = &mut running => result,
+    };
+    match result {
+        Ok(history) => Ok(Some(summary::report(header, &history))),
+        Err(DrillError::Interrupted) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
 }

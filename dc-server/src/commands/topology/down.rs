@@ -3,16 +3,14 @@
 
 use std::{env, path::Path};
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use drills::processes::runs::ActiveRun;
 
 /// Stops the topology in a directory, or the only one of this user. Returns the message to print.
 pub(super) async fn down(dir: Option<&str>) -> anyhow::Result<String> {
     let run = match dir {
-        Some(dir) => match ActiveRun::at(Path::new(dir))? {
-            Some(run) => run,
-            None => bail!("no topology is running in {dir}"),
-        },
+        Some(dir) => ActiveRun::at(Path::new(dir))?
+            .with_context(|| format!("no topology is running in {dir}"))?,
         None => only_run(ActiveRun::all(&env::temp_dir()))?,
     };
     let ActiveRun { dir, state } = &run;
@@ -24,18 +22,11 @@ pub(super) async fn down(dir: Option<&str>) -> anyhow::Result<String> {
 }
 
 fn only_run(mut runs: Vec<ActiveRun>) -> anyhow::Result<ActiveRun> {
-    match (runs.pop(), runs.is_empty()) {
-        (None, _) => bail!("no topology of this user is running"),
-        (Some(run), true) => Ok(run),
-        (Some(other), false) => {
-            runs.push(other);
-            let list = runs
-                .iter()
-                .map(|it| format!("\n  -dir={}  {}", it.dir.display(), it.state.summary()));
-            bail!(
-                "several topologies are running, select one with -dir:{}",
-                list.collect::<String>()
-            )
-        }
+    if runs.len() > 1 {
+        let line =
+            |run: &ActiveRun| format!("\n  -dir={}  {}", run.dir.display(), run.state.summary());
+        let list: String = runs.iter().map(line).collect();
+        bail!("several topologies are running, select one with -dir:{list}");
     }
+    runs.pop().context("no topology of this user is running")
 }

@@ -16,7 +16,7 @@ use crate::{
             format_seconds,
         },
     },
-    report::{DrillEvent, DrillReport, EventKind, LaneState, StateLane, StateSpan},
+    report::{DrillEvent, DrillReport, EventKind, LaneState, StateLane},
 };
 
 /// More faults are only in the timeline and the plot.
@@ -50,9 +50,9 @@ pub(super) fn reactions(history: &DrillHistory, moves: &[StateLane]) -> Vec<Stri
         parts.extend(moved);
         let injection = fault.injected_at - fault.started_at;
         if injection >= INJECTION_MIN {
+            let time = format_seconds(injection);
             parts.push(format!(
-                "These times count from the start of the injection, which took {}.",
-                format_seconds(injection)
+                "These times count from the start of the injection, which took {time}."
             ));
         }
         parts.extend(returns(history, fault, moves));
@@ -155,22 +155,24 @@ fn returns(history: &DrillHistory, fault: &InjectedFault, moves: &[StateLane]) -
 }
 
 pub(super) fn move_events(moves: &[StateLane]) -> Vec<DrillEvent> {
-    let events = moves.iter().flat_map(|lane| {
-        let known = Vec::from_iter(lane.spans.iter().filter(|it| it.state != LaneState::Unknown));
-        let changes = known.chunk_by(|one, next| one.text == next.text).skip(1).take(MOVES_MAX);
-        Vec::from_iter(changes.map(|same| same[0]).map(
-            |StateSpan { from_seconds, text, .. }| DrillEvent {
-                at_seconds: *from_seconds,
+    let mut events = Vec::new();
+    for StateLane { title, name, spans } in moves {
+        let known = Vec::from_iter(spans.iter().filter(|span| span.state != LaneState::Unknown));
+        for same in known.chunk_by(|one, next| one.text == next.text).skip(1).take(MOVES_MAX) {
+            let what = match same[0].text.as_str() {
+                NOTHING => format!("{title} find no instance"),
+                text => format!("{title} go to {text}"),
+            };
+            let at_seconds = same[0].from_seconds;
+            events.push(DrillEvent {
+                at_seconds,
                 kind: EventKind::Decided,
-                who: lane.name.clone(),
-                what: match text.as_str() {
-                    NOTHING => format!("{} find no instance", lane.title),
-                    _ => format!("{} go to {text}", lane.title),
-                },
-            },
-        ))
-    });
-    events.collect()
+                who: name.clone(),
+                what,
+            });
+        }
+    }
+    events
 }
 
 /// Adds whether the forecast was right. It is not a limit: Causeway cannot know what an application does by itself, such
@@ -196,10 +198,8 @@ pub(super) fn add_forecast(report: &mut DrillReport, history: &DrillHistory) {
     let mut answer = format!("Causeway's forecast was right for {right} of {compared} lookups.");
     let mut groups: BTreeMap<(&str, &str, &str), BTreeSet<&str>> = BTreeMap::new();
     for ForecastMistake { lookup, predicted, found, .. } in &mistakes {
-        groups
-            .entry((&lookup.service, predicted, found))
-            .or_default()
-            .insert(lookup.via.dc.as_str());
+        let callers = groups.entry((&lookup.service, predicted, found)).or_default();
+        callers.insert(lookup.via.dc.as_str());
     }
     for ((service, predicted, found), callers) in groups.iter().take(MISTAKES_MAX) {
         let callers = Vec::from_iter(callers.iter().copied()).join(" and ");

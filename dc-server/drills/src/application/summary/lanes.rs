@@ -1,17 +1,18 @@
 //! The lanes of the plot: the probes, the detection and the lookups, each as a sequence of states.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use answers::status::Health;
 
 use super::ApplicationHistory;
 use crate::{
     application::outage::{Attempt, AttemptResult},
-    drill::{blast_radius::datacenter_of, history::LookupResult, limits::forecasts::NOTHING},
+    drill::{
+        history::LookupResult,
+        limits::forecasts::{self, NOTHING},
+    },
     report::{HealthSpan, LaneState, StateLane, StateSpan},
+    wording::join,
 };
 
 /// An attempt that succeeds later than this is shown as waiting. The default timeout of a request is as long.
@@ -95,18 +96,12 @@ pub(super) fn lookups(history: &ApplicationHistory) -> Vec<StateLane> {
         history.causeway.lookups.iter().filter(|it| it.start >= history.causeway.measured_from)
     {
         let answer = match &lookup.result {
-            LookupResult::Instances { labels, .. } => {
-                let datacenters: BTreeSet<_> =
-                    labels.iter().map(|label| datacenter_of(label)).collect();
-                Some(Vec::from_iter(datacenters).join(" and "))
-            }
+            LookupResult::Instances { .. } => Some(join(forecasts::datacenters(lookup), " and ")),
             LookupResult::NoInstances => Some(NOTHING.to_owned()),
             LookupResult::Failed(_) => None,
         };
-        answers
-            .entry((&lookup.service, lookup.via.dc.as_str()))
-            .or_default()
-            .push((lookup.start, answer));
+        let lane = answers.entry((&lookup.service, lookup.via.dc.as_str())).or_default();
+        lane.push((lookup.start, answer));
     }
     let lanes = answers.into_iter().map(|(key, answers)| {
         let usual = answers.iter().find_map(|(_, answer)| answer.clone());

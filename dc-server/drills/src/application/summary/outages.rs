@@ -4,7 +4,7 @@
 
 use primitives::duration;
 
-use super::{ApplicationHistory, ProbeHistory, seen};
+use super::{ApplicationHistory, ProbeHistory};
 use crate::{
     application::{
         outage::{self, AttemptResult, Outage},
@@ -14,7 +14,7 @@ use crate::{
         history::{DrillHistory, InjectedFault},
         limits::format_seconds,
     },
-    report::{DrillReport, LimitResult, Measurement},
+    report::{DrillReport, EventKind, LimitResult, Measurement},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -44,22 +44,19 @@ pub(super) fn add(report: &mut DrillReport, probe: &ProbeHistory, history: &Appl
         )),
         _ => {
             report.figures.insert(format!("{name}_outage_seconds"), time.as_secs_f64());
-            let was_down = probe.attempts.iter().any(|it| it.result == AttemptResult::Skipped);
-            let remark = if was_down {
-                ": not counting the time in which its container was down"
-            } else {
-                ""
-            };
-            Measurement::of(time <= *outage_max, format_seconds(time) + remark)
+            let mut measured = format_seconds(time);
+            if probe.attempts.iter().any(|attempt| attempt.result == AttemptResult::Skipped) {
+                measured += ": not counting the time in which its container was down";
+            }
+            Measurement::of(time <= *outage_max, measured)
         }
     };
     let limit = format!("at most {}", duration::format(*outage_max));
     let exceeded =
         outages.iter().filter(|outage| !outage.has_ended || outage.duration() > *outage_max);
-    let causes = exceeded.map(|outage| {
-        faults.load.explain(outage.from..outage.to, outage.duration().saturating_sub(*outage_max))
-    });
-    let cause = causes.collect::<Option<Vec<_>>>().and_then(|mut causes| causes.pop());
+    let violations = exceeded
+        .map(|outage| (outage.from..outage.to, outage.duration().saturating_sub(*outage_max)));
+    let cause = faults.load.explain_each(violations);
     report.add_limits([LimitResult::new(format!("longest outage of {name}"), limit, found)
         .excused_by(cause)
         .as_headline()]);
@@ -85,8 +82,9 @@ pub(super) fn add(report: &mut DrillReport, probe: &ProbeHistory, history: &Appl
     let failed = count(|result| matches!(result, AttemptResult::Failed(_)));
     report.figures.insert(format!("{name}_failed_attempts"), failed as f64);
     for Outage { from, to, has_ended, first_error, .. } in &outages {
-        report.timeline.push(seen(faults, *from, name, &format!("fails: {first_error}")));
-        report.timeline.extend(has_ended.then(|| seen(faults, *to, name, "no longer fails")));
+        let seen = |at, what: &str| faults.event(at, EventKind::Seen, name, what);
+        report.timeline.push(seen(*from, &format!("fails: {first_error}")));
+        report.timeline.extend(has_ended.then(|| seen(*to, "no longer fails")));
     }
 }
 

@@ -49,7 +49,7 @@ fn history(pattern: &str, stored: impl Iterator<Item = u32>) -> ApplicationHisto
 }
 
 fn report_of(history: &ApplicationHistory) -> DrillReport {
-    report(RunMetadata::default(), history)
+    report(DrillReport::default(), history)
 }
 
 fn limits_with(verdict: Verdict, history: &ApplicationHistory) -> Vec<String> {

@@ -23,11 +23,8 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
             let time = *from..*from + limits.time;
             let requests =
                 Vec::from_iter(all().filter(|it| it.kind == kind && time.contains(&it.start)));
-            let whose = format!(
-                "{kind} in {} from {:.0} s",
-                limits.callers,
-                history.seconds_since_fault(*from)
-            );
+            let second = history.seconds_since_fault(*from);
+            let whose = format!("{kind} in {} from {second:.0} s", limits.callers);
             let excuse = |limit: LimitResult| {
                 limit.excused_by(history.load.explain(time.clone(), limits.time / 2))
             };
@@ -79,11 +76,10 @@ fn share(
         let is_within = lowest >= f64::from(min) && highest <= f64::from(max);
         Measurement::of(is_within, format!("{lowest:.0} to {highest:.0} %"))
     };
-    let what = format!("{} answers its share of the requests of {whose}", limits.answered_by);
-    LimitResult::new(what, format!("{min} to {max} %"), found).failing_as(&format!(
-        "{} answered another share of the requests of {whose}",
-        limits.answered_by
-    ))
+    let dc = &limits.answered_by;
+    let what = format!("{dc} answers its share of the requests of {whose}");
+    LimitResult::new(what, format!("{min} to {max} %"), found)
+        .failing_as(&format!("{dc} answered another share of the requests of {whose}"))
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use crate::{
         history::{DrillHistory, LookupResult, Prediction, RecordedForecast, ServiceLookup},
     },
     report::{LimitResult, Measurement},
+    wording::join,
 };
 
 /// Stands for no datacenter.
@@ -41,14 +42,8 @@ pub(super) fn evaluate(history: &DrillHistory) -> Option<LimitResult> {
     let ForecastCheck { compared, mut mistakes, missing } = check(history);
     // A forecast does not count the instances of a lost datacenter, which callers still get as the last resort.
     mistakes.retain(|mistake| !mistake.is_last_resort);
-    let explain = |mistake: &ForecastMistake<'_>| {
-        history.load.explain(mistake.lookup.start..mistake.lookup.end, Duration::ZERO)
-    };
-    let cause = mistakes
-        .iter()
-        .map(explain)
-        .collect::<Option<Vec<_>>>()
-        .and_then(|mut causes| causes.pop());
+    let periods = mistakes.iter().map(|it| (it.lookup.start..it.lookup.end, Duration::ZERO));
+    let cause = history.load.explain_each(periods);
     let mistakes =
         mistakes.into_iter().map(|ForecastMistake { fault, lookup, predicted, found, .. }| {
             let ServiceLookup { via, service, method, .. } = lookup;
@@ -96,13 +91,8 @@ pub(crate) fn check(history: &DrillHistory) -> ForecastCheck<'_> {
                 let predicted = list(&prediction.datacenters);
                 let found = list(&found);
                 let is_last_resort = predicted == NOTHING && found == forecast.target.as_str();
-                check.mistakes.push(ForecastMistake {
-                    fault,
-                    lookup,
-                    predicted,
-                    found,
-                    is_last_resort,
-                });
+                let mistake = ForecastMistake { fault, lookup, predicted, found, is_last_resort };
+                check.mistakes.push(mistake);
             }
         }
     }
@@ -126,7 +116,8 @@ fn last_lookups<'a>(
     last.into_values().filter(|it| !history.was_unresponsive(&it.via.label, it.start, it.end))
 }
 
-fn datacenters(lookup: &ServiceLookup) -> BTreeSet<String> {
+/// Returns the datacenters of the instances that a lookup has returned.
+pub(crate) fn datacenters(lookup: &ServiceLookup) -> BTreeSet<String> {
     let LookupResult::Instances { labels, .. } = &lookup.result else { return BTreeSet::new() };
     labels.iter().map(|label| datacenter_of(label).to_owned()).collect()
 }
@@ -138,8 +129,7 @@ fn is_right(prediction: &Prediction, target: &str, found: &BTreeSet<String>) -> 
 }
 
 fn list(datacenters: &BTreeSet<String>) -> String {
-    let names = Vec::from_iter(datacenters.iter().map(String::as_str));
-    if names.is_empty() { NOTHING.to_owned() } else { names.join(" and ") }
+    if datacenters.is_empty() { NOTHING.to_owned() } else { join(datacenters, " and ") }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{none_in_time, none_of};
+use super::{no_failures, none_in_time, none_of};
 use crate::{
     drill::history::{DrillHistory, LockEndReason, LockHolding, RecordedOperation},
     report::LimitResult,
@@ -24,11 +24,9 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
             let same_session = former.session == next.session;
             if !same_session && next.start < former.end {
                 let overlap = (former.end - next.start).as_secs_f64();
-                shared.push(format!(
-                    "{}, {overlap:.1} s before {} stopped using it",
-                    describe(history, next),
-                    former.via.label
-                ));
+                let text = describe(history, next);
+                let holder = &former.via.label;
+                shared.push(format!("{text}, {overlap:.1} s before {holder} stopped using it"));
             }
             // A session that acquires a lock again keeps its number.
             let is_ordered =
@@ -43,35 +41,24 @@ pub(super) fn evaluate(history: &DrillHistory) -> Vec<LimitResult> {
         holding.end_reason == LockEndReason::SessionEnded
             && !history.was_unresponsive(&holding.via.label, holding.renewed, holding.end)
     });
-    let ended_early: Vec<_> = ended_early
-        .map(|holding| {
-            let at = history.seconds_since_fault(holding.end);
-            (
-                holding.renewed..holding.end,
-                format!("{} for {} at {at:.1} s", holding.via.label, holding.lock_name()),
-            )
-        })
-        .collect();
+    let ended_early = ended_early.map(|holding| {
+        let at = history.seconds_since_fault(holding.end);
+        let text = format!("{} for {} at {at:.1} s", holding.via.label, holding.lock_name());
+        (holding.renewed..holding.end, text)
+    });
+
+    let holders =
+        ["no lock has two holders at the same time", "a lock had two holders at the same time"];
+    let fences =
+        ["the fencing numbers of every lock increase", "a fencing number did not increase"];
+    let sessions = [
+        "no session of an unaffected node ends before its TTL",
+        "sessions of unaffected nodes ended early",
+    ];
     vec![
-        none_of(
-            ["no lock has two holders at the same time", "a lock had two holders at the same time"],
-            &shared,
-            count,
-        ),
-        none_of(
-            ["the fencing numbers of every lock increase", "a fencing number did not increase"],
-            &disordered,
-            count,
-        ),
-        none_in_time(
-            history,
-            [
-                "no session of an unaffected node ends before its TTL",
-                "sessions of unaffected nodes ended early",
-            ],
-            ended_early,
-            count,
-        ),
+        none_of(holders, &shared, count),
+        none_of(fences, &disordered, count),
+        none_in_time(history, sessions, ended_early.collect(), count),
     ]
 }
 
@@ -80,13 +67,12 @@ pub(super) fn no_errors_for_holders(history: &DrillHistory) -> Option<LimitResul
     let is_unaffected =
         |it: &&RecordedOperation| !history.faults.iter().any(|fault| fault.explains_failure(it));
     let requests: Vec<_> = history.holder_requests.iter().filter(is_unaffected).collect();
-    let failed =
-        requests.iter().filter(|it| !it.succeeded()).map(|it| super::violation(history, it));
+    let failed = requests.iter().copied().filter(|request| !request.succeeded());
     let wording = [
         "no holder of a lock in another site sees an error",
         "holders of a lock in another site saw errors",
     ];
-    (!requests.is_empty()).then(|| none_in_time(history, wording, failed.collect(), requests.len()))
+    (!requests.is_empty()).then(|| no_failures(history, wording, failed, requests.len()))
 }
 
 /// Whether the datacenter lost its data, including the lock, after the lock was acquired.

@@ -55,6 +55,11 @@ fn labels(lookup: &ServiceLookup) -> Option<&[Arc<str>]> {
     }
 }
 
+fn describe(history: &DrillHistory, lookup: &ServiceLookup) -> String {
+    let at = history.seconds_since_fault(lookup.start);
+    format!("{} via {} at {at:.1} s", lookup.service, lookup.via.label)
+}
+
 fn steps(history: &DrillHistory) -> LimitResult {
     let mut before: BTreeMap<(&str, &str), f64> = BTreeMap::new();
     let mut jumps = Vec::new();
@@ -62,16 +67,11 @@ fn steps(history: &DrillHistory) -> LimitResult {
         let Some(labels) = labels(lookup) else { continue };
         let part = part_in(labels, lookup.via.dc.as_str());
         let known = before.insert((&lookup.via.label, &lookup.service), part).unwrap_or(part);
-        // The weights correct what a single instance more or less changes.
+        // An answer consists of whole instances, so allow for the part of one more. Weights make up for that rounding.
         let step_max = STEP_MAX + 100.0 / labels.len() as f64;
         if (part - known).abs() > step_max {
-            let at = history.seconds_since_fault(lookup.start);
-            let service = &lookup.service;
-            let via = &lookup.via.label;
-            jumps.push((
-                lookup.start..lookup.end,
-                format!("{service} via {via} at {at:.1} s: {known:.0} to {part:.0} %"),
-            ));
+            let text = format!("{}: {known:.0} to {part:.0} %", describe(history, lookup));
+            jumps.push((lookup.start..lookup.end, text));
         }
     }
     let count = history.lookups.iter().filter_map(labels).count();
@@ -108,14 +108,10 @@ fn early_returns(history: &DrillHistory) -> Option<LimitResult> {
             continue;
         }
         count += 1;
-        // The weights correct what a single instance more or less changes.
+        // An answer consists of whole instances, so allow for the part of one more. Weights make up for that rounding.
         let ceiling = 100.0 * ((most - down) * 100) as f64 / (most * RETURN_MIN) as f64;
         if part_in(labels, home) > ceiling + 100.0 / labels.len() as f64 {
-            let at = history.seconds_since_fault(lookup.start);
-            early.push((
-                lookup.start..lookup.end,
-                format!("{} via {} at {at:.1} s", lookup.service, lookup.via.label),
-            ));
+            early.push((lookup.start..lookup.end, describe(history, lookup)));
         }
     }
     let wording = [

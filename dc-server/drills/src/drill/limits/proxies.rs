@@ -74,41 +74,32 @@ fn outage(history: &DrillHistory) -> Option<LimitResult> {
     };
     let limit = format!("within {}", format_seconds(OUTAGE_MAX));
     let cause = history.load.explain(period, longest.saturating_sub(OUTAGE_MAX));
-    Some(
-        LimitResult::new("requests through proxies continue", limit, found)
-            .failing_as("requests through proxies stopped")
-            .excused_by(cause),
-    )
+    let result = LimitResult::new("requests through proxies continue", limit, found);
+    Some(result.failing_as("requests through proxies stopped").excused_by(cause))
 }
 
 fn no_unaffected_failures(history: &DrillHistory) -> LimitResult {
     let mut failed = Vec::new();
     let mut misrouted = Vec::new();
     let mut count = 0;
-    for ProxyClientHistory { route, calls } in &history.proxy_clients {
-        for call in calls.iter().filter(|_| route.is_allowed) {
-            count += 1;
-            let is_explained = || history.faults.iter().any(|it| it.explains_call(route, call));
-            let at = history.seconds_since_fault(call.start);
-            match &call.result {
-                Ok(identity) if identity.service != route.destination => {
-                    misrouted.push(format!("{route} at {at:.1} s: {} responded", identity.service));
-                }
-                Err(reason) if !is_explained() => {
-                    failed.push((call.start..call.end, format!("{route} at {at:.1} s: {reason}")));
-                }
-                Ok(_) | Err(_) => {}
+    for (route, call) in history.proxy_calls().filter(|(route, _)| route.is_allowed) {
+        count += 1;
+        let is_explained = || history.faults.iter().any(|it| it.explains_call(route, call));
+        let at = history.seconds_since_fault(call.start);
+        match &call.result {
+            Ok(identity) if identity.service != route.destination => {
+                misrouted.push(format!("{route} at {at:.1} s: {} responded", identity.service));
             }
+            Err(reason) if !is_explained() => {
+                failed.push((call.start..call.end, format!("{route} at {at:.1} s: {reason}")));
+            }
+            Ok(_) | Err(_) => {}
         }
     }
     let what = "no requests through proxies to unaffected services fail";
     if misrouted.is_empty() {
-        none_in_time(
-            history,
-            [what, "requests through proxies to unaffected services failed"],
-            failed,
-            count,
-        )
+        let failure = "requests through proxies to unaffected services failed";
+        none_in_time(history, [what, failure], failed, count)
     } else {
         none_of([what, "requests through proxies reached another service"], &misrouted, count)
     }
@@ -117,21 +108,16 @@ fn no_unaffected_failures(history: &DrillHistory) -> LimitResult {
 fn no_denied_responses(history: &DrillHistory) -> LimitResult {
     let mut reached = Vec::new();
     let mut count = 0;
-    for ProxyClientHistory { route, calls } in &history.proxy_clients {
-        for call in calls.iter().filter(|_| !route.is_allowed) {
-            count += 1;
-            let Ok(identity) = &call.result else { continue };
-            let at = history.seconds_since_fault(call.start);
-            let instance = &identity.instance;
-            let dc = &identity.datacenter;
-            reached.push(format!("{} reached {instance}.{dc} at {at:.1} s", route.sidecar));
-        }
+    for (route, call) in history.proxy_calls().filter(|(route, _)| !route.is_allowed) {
+        count += 1;
+        let Ok(identity) = &call.result else { continue };
+        let at = history.seconds_since_fault(call.start);
+        let instance = &identity.instance;
+        let dc = &identity.datacenter;
+        reached.push(format!("{} reached {instance}.{dc} at {at:.1} s", route.sidecar));
     }
-    none_of(
-        ["no request reaches a denied service", "requests reached a denied service"],
-        &reached,
-        count,
-    )
+    let wording = ["no request reaches a denied service", "requests reached a denied service"];
+    none_of(wording, &reached, count)
 }
 
 #[cfg(test)]

@@ -230,7 +230,7 @@ fn unfounded_loss_exceeds_its_limit() {
 #[test]
 fn percentiles_are_by_nearest_rank() {
     let sorted: Vec<Duration> = (1..=100).map(Duration::from_secs).collect();
-    assert_eq!(percentile(&sorted, 50), Duration::from_secs(50));
-    assert_eq!(percentile(&sorted, 100), Duration::from_secs(100));
-    assert_eq!(percentile(&[], 99), Duration::ZERO);
+    assert_eq!(percentile(sorted.clone(), 50), Duration::from_secs(50));
+    assert_eq!(percentile(sorted.clone(), 100), Duration::from_secs(100));
+    assert_eq!(percentile(Vec::new(), 99), Duration::ZERO);
 }

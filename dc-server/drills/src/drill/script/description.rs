@@ -2,7 +2,8 @@
 
 use answers::status::Health;
 
-use super::{ExpectedState, join_names};
+use super::ExpectedState;
+use crate::wording::join;
 
 /// The figure of the wait for the full recovery after the faults.
 pub(crate) const RECOVERY_FIGURE: &str = "recovery_seconds";
@@ -19,22 +20,13 @@ pub struct StateDescription {
     pub is_about_causeway: bool,
 }
 
-impl StateDescription {
-    pub(crate) fn recovery(what: String, failure: String) -> Self {
-        Self { what, failure, figure: RECOVERY_FIGURE, is_about_causeway: true }
-    }
-}
-
 impl ExpectedState {
     pub(crate) fn describe(&self) -> StateDescription {
         let (what, failure, figure) = match self {
             Self::Health(dc, accepted) => {
-                let states = join_names(accepted, " or ");
-                let figure = if *accepted == [Health::Lost] {
-                    "detection_seconds"
-                } else {
-                    "verdict_seconds"
-                };
+                let states = join(accepted.iter().copied().map(Health::as_str), " or ");
+                let is_loss = *accepted == [Health::Lost];
+                let figure = if is_loss { "detection_seconds" } else { "verdict_seconds" };
                 (
                     format!("all remote servers mark {dc} as {states}"),
                     format!("not all remote servers marked {dc} as {states}"),
@@ -87,11 +79,7 @@ impl ExpectedState {
                 "renewal_seconds",
             ),
         };
-        StateDescription {
-            what,
-            failure: format!("{failure} in time"),
-            figure,
-            is_about_causeway: true,
-        }
+        let failure = format!("{failure} in time");
+        StateDescription { what, failure, figure, is_about_causeway: true }
     }
 }

@@ -8,7 +8,10 @@ use topology::{
 };
 
 use super::{NodeSelector, ScriptContext, all_names, linkable_names};
-use crate::processes::faults::{FaultKind, FaultScope};
+use crate::{
+    processes::faults::{FaultKind, FaultScope},
+    wording::join,
+};
 
 /// How many times a link fault can be repeated in one step.
 const FLAP_COUNTS: RangeInclusive<u16> = 1..=100;
@@ -72,10 +75,8 @@ impl DrillFault {
             }
             FaultScope::Nodes | FaultScope::EachNode | FaultScope::EachOutdatedNode => {
                 section.check_keys(&["break", "nodes"])?;
-                Ok(Self::Nodes {
-                    kind,
-                    nodes: NodeSelector::parse_all(section, "nodes", context, all_names)?,
-                })
+                let nodes = NodeSelector::parse_all(section, "nodes", context, all_names)?;
+                Ok(Self::Nodes { kind, nodes })
             }
         }
     }
@@ -94,17 +95,13 @@ impl DrillFault {
         }
         let both = section.has("between");
         let [from, to] = if both { ["between", "and"] } else { ["from", "to"] };
+        let phase = |key| {
+            let reason = "is missing: specify the duration of each repetition";
+            section.duration(key, FLAP_DURATIONS)?.ok_or_else(|| section.error(key, reason))
+        };
         let flapping = match section.count("times", FLAP_COUNTS)? {
             None => None,
-            Some(times) => {
-                let phase = |key| {
-                    let missing = || {
-                        section.error(key, "is missing: specify the duration of each repetition")
-                    };
-                    section.duration(key, FLAP_DURATIONS)?.ok_or_else(missing)
-                };
-                Some(Flapping { times, down: phase("down")?, up: phase("up")? })
-            }
+            Some(times) => Some(Flapping { times, down: phase("down")?, up: phase("up")? }),
         };
         Ok(Self::Link {
             kind,
@@ -146,15 +143,12 @@ impl DrillFault {
 /// Describes the fault, such as `kill dc2` or `link dc1 - dc2: cut`.
 impl fmt::Display for DrillFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |nodes: &[NodeSelector]| {
-            nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-        };
         match self {
             Self::Nodes { kind, nodes } if nodes.is_empty() => write!(f, "{kind}"),
-            Self::Nodes { kind, nodes } => write!(f, "{kind} {}", list(nodes)),
+            Self::Nodes { kind, nodes } => write!(f, "{kind} {}", join(nodes, ", ")),
             Self::Link { kind, from, to, both, quality, flapping } => {
                 let arrow = if *both { "-" } else { "->" };
-                write!(f, "{kind} {} {arrow} {}: {quality}", list(from), list(to))?;
+                write!(f, "{kind} {} {arrow} {}: {quality}", join(from, ", "), join(to, ", "))?;
                 match flapping {
                     Some(flapping) => write!(f, ", {} times", flapping.times),
                     None => Ok(()),

@@ -26,14 +26,8 @@ impl CallerLimits {
         section: &DocumentSection<'_, '_>,
         context: ScriptContext<'_>,
     ) -> Result<Self, DocumentError> {
-        section.check_keys(&[
-            "observe",
-            "of",
-            "errors_max",
-            "answered_by",
-            "share_min",
-            "share_max",
-        ])?;
+        let keys = ["observe", "of", "errors_max", "answered_by", "share_min", "share_max"];
+        section.check_keys(&keys)?;
         if !context.plan.has_callers {
             return Err(section.error("observe", "the drill has no callers: set callers = true"));
         }

@@ -35,6 +35,7 @@ struct Caller {
     route: CallerRoute,
 }
 
+#[derive(Clone)]
 enum CallerRoute {
     Sidecar(SocketAddr),
     Dns { agent: Arc<AgentEndpoint>, service: Arc<str>, instances: Vec<SocketAddr> },
@@ -59,23 +60,18 @@ pub(super) fn start(
         *number += 1;
     }
     for (agent, _) in targets.datacenters().iter().filter_map(|dc| targets.lookups_in(dc)) {
-        for (service, number) in
-            services.iter().flat_map(|it| (0..DNS_CALLERS).map(move |number| (it, number)))
-        {
-            let instances =
-                targets.instances.iter().filter(|(_, instance)| instance.service == *service);
-            let instances = instances.map(|(addr, _)| *addr).collect();
-            spawn(
-                &agent.dc,
-                number,
-                CallerRoute::Dns { agent: agent.clone(), service: service.clone(), instances },
-            );
+        for service in services {
+            let own = targets.instances.iter().filter(|(_, instance)| instance.service == *service);
+            let instances = own.map(|(addr, _)| *addr).collect();
+            let route =
+                CallerRoute::Dns { agent: agent.clone(), service: service.clone(), instances };
+            (0..DNS_CALLERS).for_each(|number| spawn(&agent.dc, number, route.clone()));
         }
     }
 }
 
 impl Caller {
-    async fn run(mut self) -> DrillHistory {
+    async fn run(self) -> DrillHistory {
         let mut tick = ticker(REQUEST_INTERVAL);
         let mut requests = Vec::new();
         let mut reported = 0;
@@ -92,7 +88,7 @@ impl Caller {
     }
 
     async fn call(&self) -> CallerRequest {
-        let start = self.context.start.elapsed();
+        let start = self.context.now();
         let (kind, addr) = match &self.route {
             CallerRoute::Sidecar(addr) => (CallerKind::Proxy, Some(*addr)),
             CallerRoute::Dns { agent, service, instances } => {
@@ -132,10 +128,8 @@ impl Caller {
             upstreams: upstreams.collect(),
         });
         // Like a proxy, the caller does not repeat a lost report.
-        let _lost = self
-            .http
-            .put(agent.http, "/v1/federation/mesh/usage", report.to_string(), REQUEST_TIMEOUT)
-            .await;
+        let path = "/v1/federation/mesh/usage";
+        let _lost = self.http.put(agent.http, path, report.to_string(), REQUEST_TIMEOUT).await;
     }
 }
 
@@ -145,9 +139,7 @@ async fn resolve(
     service: &str,
     instances: &[SocketAddr],
 ) -> Option<SocketAddr> {
-    let addresses =
-        dns::addresses(agent.dns?, &format!("{service}.service.consul."), REQUEST_TIMEOUT)
-            .await
-            .ok()?;
+    let name = format!("{service}.service.consul.");
+    let addresses = dns::addresses(agent.dns?, &name, REQUEST_TIMEOUT).await.ok()?;
     instances.iter().find(|instance| addresses.first() == Some(&instance.ip())).copied()
 }

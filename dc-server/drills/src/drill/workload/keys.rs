@@ -6,19 +6,16 @@
 //! check-and-set, and must be linearizable.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use answers::kv::KvEntry;
 use api::drill::KEY_PREFIX;
-use tokio::time::sleep;
+use tokio::{task::JoinSet, time::sleep};
 use topology::Datacenter;
 
-use super::{ANSWER_TIMEOUT, ClientContext, answer_age, error_outcome, ticker, transport_outcome};
+use super::{ANSWER_TIMEOUT, ClientContext, DrillTargets, answer_age, successful, ticker};
 use crate::drill::{
     history::{
         AgentEndpoint, DrillHistory, OperationKind, OperationOutcome, RecordedOperation,
@@ -30,7 +27,9 @@ use crate::drill::{
 /// How long a shared key is used. Some hundred calls can be checked quickly.
 const SHARED_KEY_PERIOD: Duration = Duration::from_secs(6);
 
-pub(super) struct KeyClient {
+const CLIENTS_PER_PAIR: usize = 2;
+
+struct KeyClient {
     context: ClientContext,
     agents: Vec<Arc<AgentEndpoint>>,
     to: Datacenter,
@@ -42,21 +41,35 @@ pub(super) struct KeyClient {
     operations: Vec<RecordedOperation>,
 }
 
-impl KeyClient {
-    pub(super) fn new(
-        desk: ClientContext,
-        entries: Vec<Arc<AgentEndpoint>>,
-        to: Datacenter,
-        number: usize,
-    ) -> Self {
-        let sent = number;
-        let last_own = None;
-        let operations = Vec::new();
-        Self { context: desk, agents: entries, to, number, sent, last_own, operations }
-    }
+/// Starts the clients of each pair of datacenters.
+pub(super) fn start(
+    clients: &mut JoinSet<DrillHistory>,
+    context: &ClientContext,
+    targets: &DrillTargets,
+) {
+    let datacenters = targets.datacenters();
+    let direct = datacenters.iter().filter(|dc| !targets.indirect.contains(dc));
+    let pairs = direct.flat_map(|from| datacenters.iter().map(move |to| (from, to)));
+    let pairs: Vec<_> = pairs.flat_map(|pair| [pair; CLIENTS_PER_PAIR]).collect();
 
-    /// Starts its part of the `rate` of all `clients`.
-    pub(super) async fn run(mut self, clients: usize, rate: Arc<AtomicU32>) -> DrillHistory {
+    for (number, &(from, to)) in pairs.iter().enumerate() {
+        let client = KeyClient {
+            context: context.clone(),
+            agents: targets.agents_in(from),
+            to: to.clone(),
+            number,
+            sent: number,
+            last_own: None,
+            operations: Vec::new(),
+        };
+        clients.spawn(client.run(pairs.len()));
+    }
+}
+
+impl KeyClient {
+    /// Sends requests at its share of the rate, which is divided among this number of `clients`.
+    async fn run(mut self, clients: usize) -> DrillHistory {
+        let rate = self.context.rate.clone();
         let interval =
             |clients: usize| Duration::from_secs(clients as u64) / rate.load(Ordering::Relaxed);
         // The clients take turns, because the machine has to carry a steady load, and no bursts.
@@ -105,7 +118,7 @@ impl KeyClient {
 
     /// Reads the shared key and writes it, every third time with check-and-set.
     async fn write_shared(&mut self) {
-        let nth = self.context.start.elapsed().as_secs() / SHARED_KEY_PERIOD.as_secs();
+        let nth = self.context.now().as_secs() / SHARED_KEY_PERIOD.as_secs();
         let key: Arc<str> = format!("{KEY_PREFIX}contest/{nth:04}").into();
         let name = format!("{}: {key}", self.to);
         let kind = if self.sent.is_multiple_of(2) {
@@ -144,17 +157,15 @@ impl KeyClient {
     ) -> OperationOutcome {
         let via = self.next_agent();
         let path = format!("/v1/kv/{key}?dc={}{condition}", self.to);
-        let start = self.context.start.elapsed();
-        let outcome = match self.context.http.put(via.http, &path, body, ANSWER_TIMEOUT).await {
-            Ok(answer) if !answer.status.is_success() => error_outcome(&answer),
-            Ok(answer) => match answer.text().as_str() {
-                "true" => OperationOutcome::Done,
-                "false" => OperationOutcome::Conflict,
-                other => OperationOutcome::WrongAnswer(format!(
-                    "unexpected response to a write: {other:?}"
-                )),
-            },
-            Err(error) => transport_outcome(&error),
+        let start = self.context.now();
+        let answer = self.context.http.put(via.http, &path, body, ANSWER_TIMEOUT).await;
+        let outcome = match successful(&answer).map(|answer| answer.text()) {
+            Ok(text) if text == "true" => OperationOutcome::Done,
+            Ok(text) if text == "false" => OperationOutcome::Conflict,
+            Ok(text) => {
+                OperationOutcome::WrongAnswer(format!("unexpected response to a write: {text:?}"))
+            }
+            Err(failure) => failure,
         };
         self.record(via, kind, key, start, Duration::ZERO, outcome.clone());
         outcome
@@ -169,21 +180,17 @@ impl KeyClient {
             _ => "",
         };
         let path = format!("/v1/kv/{key}?dc={}{mode}", self.to);
-        let start = self.context.start.elapsed();
+        let start = self.context.now();
         let answer = self.context.http.get(via.http, &path, ANSWER_TIMEOUT).await;
         let age = answer.as_ref().map(answer_age).unwrap_or_default();
-        let result = match answer {
-            Ok(answer) if answer.status.as_u16() == 404 => Ok(None),
-            Ok(answer) if answer.status.is_success() => {
-                match serde_json::from_slice::<Vec<KvEntry>>(&answer.body) {
-                    Ok(pairs) => Ok(pairs.into_iter().next()),
-                    Err(error) => {
-                        Err(OperationOutcome::WrongAnswer(format!("invalid response: {error}")))
-                    }
-                }
-            }
-            Ok(answer) => Err(error_outcome(&answer)),
-            Err(error) => Err(transport_outcome(&error)),
+        let result = match successful(&answer) {
+            Ok(answer) => serde_json::from_slice::<Vec<KvEntry>>(&answer.body)
+                .map(|entries| entries.into_iter().next())
+                .map_err(|error| {
+                    OperationOutcome::WrongAnswer(format!("invalid response: {error}"))
+                }),
+            Err(OperationOutcome::Error { status: 404, .. }) => Ok(None),
+            Err(failure) => Err(failure),
         };
         let outcome = result.as_ref().err().cloned().unwrap_or(OperationOutcome::Done);
         self.record(via, kind, key.clone(), start, age, outcome);
@@ -204,7 +211,7 @@ impl KeyClient {
         age: Duration,
         outcome: OperationOutcome,
     ) {
-        let end = self.context.start.elapsed();
+        let end = self.context.now();
         let to = self.to.clone();
         let operation = RecordedOperation { via, to, kind, key, start, end, age, outcome };
         self.context.live.record_request(&operation);

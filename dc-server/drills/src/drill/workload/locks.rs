@@ -16,9 +16,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use topology::Datacenter;
 
-use super::{
-    ANSWER_TIMEOUT, ClientContext, DrillTargets, error_outcome, ticker, transport_outcome,
-};
+use super::{ANSWER_TIMEOUT, ClientContext, DrillTargets, successful, ticker};
 use crate::{
     drill::history::{
         AgentEndpoint, DrillHistory, LockEndReason, LockHolding, OperationKind, OperationOutcome,
@@ -105,10 +103,10 @@ impl LockClient {
                 self.acquire().await;
             }
         }
-        self.stop_using(self.now(), LockEndReason::Stopped);
+        self.stop_using(self.context.now(), LockEndReason::Stopped);
         if let Some(session) = self.session.take() {
             // Without a response, the session expires.
-            let _ = self.put(&format!("session/destroy/{}", session.id), &[], String::new()).await;
+            let _ = self.put(&format!("session/destroy/{}", session.id), "", String::new()).await;
         }
         DrillHistory {
             locks: self.ended,
@@ -117,16 +115,12 @@ impl LockClient {
         }
     }
 
-    fn now(&self) -> Duration {
-        self.context.start.elapsed()
-    }
-
     /// Renews the session or creates one. Returns whether that succeeded.
     async fn renew_session(&mut self) -> bool {
-        let sent = self.now();
+        let sent = self.context.now();
         let Some(session) = &self.session else { return self.create_session(sent).await };
-        let answer = self.put(&format!("session/renew/{}", session.id), &[], String::new()).await;
-        let received = self.now();
+        let answer = self.put(&format!("session/renew/{}", session.id), "", String::new()).await;
+        let received = self.context.now();
         self.record(OperationKind::Put, sent, &answer);
         if self.current.as_ref().is_some_and(|current| current.end <= received) {
             self.stop_using(received, LockEndReason::NotRenewed);
@@ -155,7 +149,7 @@ impl LockClient {
     async fn create_session(&mut self, sent: Duration) -> bool {
         let time = format!("{}s", SESSION_TTL.as_secs());
         let body = json!({ "Name": "drill", "TTL": time, "LockDelay": time });
-        let answer = self.put("session/create", &[], body.to_string()).await;
+        let answer = self.put("session/create", "", body.to_string()).await;
         let created = answer.ok().filter(|answer| answer.status.is_success());
         let created = created.and_then(|answer| answer.json::<CreatedRecord>());
         self.session = created.map(|created| LockSession { id: created.id.into(), renewed: sent });
@@ -164,12 +158,10 @@ impl LockClient {
 
     /// Waits for a change of the lock for a short time. Returns whether no other client holds it.
     async fn wait_until_free(&mut self) -> bool {
-        let key = self.key;
-        let dc = &self.dc;
-        let index = self.index;
+        let Self { key, dc, index, .. } = &*self;
         let wait = QUERY_WAIT.as_secs();
         let path = format!("/v1/kv/{key}?dc={dc}&index={index}&wait={wait}s");
-        let sent = self.now();
+        let sent = self.context.now();
         let answer = self.context.http.get(self.via.http, &path, ANSWER_TIMEOUT).await;
         self.record(OperationKind::Read, sent, &answer);
         let Ok(answer) = answer else { return false };
@@ -188,12 +180,12 @@ impl LockClient {
         let Some(LockSession { id, renewed }) = &self.session else { return };
         let session = id.clone();
         let renewed = *renewed;
-        let sent = self.now();
+        let sent = self.context.now();
         let path = format!("kv/{}", self.key);
-        let answer = self.put(&path, &[("acquire", &*session)], self.via.label.clone()).await;
+        let answer = self.put(&path, &format!("&acquire={session}"), self.via.label.clone()).await;
         let Ok(answer) = answer else { return };
 
-        let start = self.now();
+        let start = self.context.now();
         let end = renewed + SESSION_TTL;
         if !answer.status.is_success() || answer.text() != "true" || start >= end {
             return;
@@ -219,25 +211,17 @@ impl LockClient {
         start: Duration,
         answer: &Result<HttpAnswer, HttpError>,
     ) {
-        let end = self.now();
+        let end = self.context.now();
         let (Some(requests), Some(_)) = (&mut self.requests, &self.current) else { return };
-        let outcome = match answer {
-            Ok(answer) if answer.status.is_success() => OperationOutcome::Done,
-            Ok(answer) => error_outcome(answer),
-            Err(error) => transport_outcome(error),
-        };
-        let via = self.via.clone();
-        let to = self.dc.clone();
-        let key = self.key.into();
         requests.push(RecordedOperation {
-            via,
-            to,
+            via: self.via.clone(),
+            to: self.dc.clone(),
             kind,
-            key,
+            key: self.key.into(),
             start,
             end,
             age: Duration::ZERO,
-            outcome,
+            outcome: successful(answer).err().unwrap_or(OperationOutcome::Done),
         });
     }
 
@@ -251,17 +235,14 @@ impl LockClient {
         self.ended.push(current);
     }
 
-    /// Sends a request to the datacenter of the lock.
+    /// Sends a request to the datacenter of the lock. Each of the further `parameters` begins with `&`.
     async fn put(
         &self,
         path: &str,
-        parameters: &[(&str, &str)],
+        parameters: &str,
         body: String,
     ) -> Result<HttpAnswer, HttpError> {
-        let mut path = format!("/v1/{path}?dc={}", self.dc);
-        for (name, value) in parameters {
-            path += &format!("&{name}={value}");
-        }
+        let path = format!("/v1/{path}?dc={}{parameters}", self.dc);
         self.context.http.put(self.via.http, &path, body, ANSWER_TIMEOUT).await
     }
 }

@@ -1,7 +1,7 @@
 //! Clients that look up services over HTTP and DNS at the agent of their datacenter, like
 //! applications, and call a returned instance.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use answers::catalog::HealthEntry;
 use tokio::task::JoinSet;
@@ -31,7 +31,7 @@ pub(super) fn start(
     let Some((via, services)) = targets.lookups_in(dc) else { return };
     for service in &services {
         let known = targets.instances.iter().filter(|(_, instance)| instance.service == *service);
-        let known: Vec<_> = known.map(|(at, instance)| (*at, instance.clone())).collect();
+        let known: BTreeMap<_, _> = known.map(|(at, instance)| (*at, instance.clone())).collect();
         for method in [LookupMethod::Http, LookupMethod::Dns] {
             if method == LookupMethod::Dns && (via.dns.is_none() || known.is_empty()) {
                 continue;
@@ -51,21 +51,21 @@ struct LookupClient {
     service: Arc<str>,
     method: LookupMethod,
     /// The service's instances, by address.
-    known: Vec<(SocketAddr, TargetInstance)>,
+    known: BTreeMap<SocketAddr, TargetInstance>,
 }
 
 impl LookupClient {
-    async fn run(mut self) -> DrillHistory {
+    async fn run(self) -> DrillHistory {
         let mut tick = ticker(LOOKUP_INTERVAL);
         let mut lookups = Vec::new();
         while self.context.next_tick(&mut tick).await {
-            let start = self.context.start.elapsed();
+            let start = self.context.now();
             let result = match self.method {
                 LookupMethod::Http => self.lookup_http().await,
                 LookupMethod::Dns => self.lookup_dns().await,
             };
             let result = result.unwrap_or_else(LookupResult::Failed);
-            let end = self.context.start.elapsed();
+            let end = self.context.now();
             let via = self.via.clone();
             let service = self.service.clone();
             let method = self.method;
@@ -78,8 +78,7 @@ impl LookupClient {
 
     async fn lookup_http(&self) -> Result<LookupResult, String> {
         let path = format!("/v1/health/service/{}?passing&stale", self.service);
-        let answer = self.context.http.get(self.via.http, &path, ANSWER_TIMEOUT).await;
-        let answer = answer.map_err(|error| error.to_string())?.ok()?;
+        let answer = self.context.http.get(self.via.http, &path, ANSWER_TIMEOUT).await?.ok()?;
         let listed: Vec<HealthEntry> =
             serde_json::from_slice(&answer.body).map_err(|error| error.to_string())?;
         let addresses = listed
@@ -92,8 +91,8 @@ impl LookupClient {
         let server = self.via.dns.ok_or("no DNS address")?;
         let name = format!("{}.service.consul.", self.service);
         let addresses = dns::addresses(server, &name, DNS_TIMEOUT).await?;
-        let known = self.known.iter().filter(|(at, _)| addresses.contains(&at.ip()));
-        let mut endpoints: Vec<SocketAddr> = known.map(|(at, _)| *at).collect();
+        let known = self.known.keys().filter(|at| addresses.contains(&at.ip()));
+        let mut endpoints: Vec<SocketAddr> = known.copied().collect();
         if let Some(first) = addresses.first() {
             endpoints.sort_by_key(|at| at.ip() != *first);
         }
@@ -103,7 +102,7 @@ impl LookupClient {
     /// Calls the first of the returned instances.
     async fn call_instance(&self, addresses: Vec<SocketAddr>, age: Duration) -> LookupResult {
         let Some(first) = addresses.first() else { return LookupResult::NoInstances };
-        let answered = match self.instance(*first) {
+        let answered = match self.known.get(first) {
             // Instances of an external federation are not called.
             None => None,
             Some(instance) if self.context.live.is_cut(&self.via.dc, &instance.dc) => Some(false),
@@ -116,12 +115,8 @@ impl LookupClient {
         LookupResult::Instances { labels, age, answered }
     }
 
-    fn instance(&self, address: SocketAddr) -> Option<&TargetInstance> {
-        self.known.iter().find(|(at, _)| *at == address).map(|(_, instance)| instance)
-    }
-
     fn label(&self, address: SocketAddr) -> Arc<str> {
-        let known = self.instance(address).map(|instance| instance.label.clone());
+        let known = self.known.get(&address).map(|instance| instance.label.clone());
         known.unwrap_or_else(|| address.to_string().into())
     }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use tokio::{task::JoinSet, time::Instant};
+use tokio::task::JoinSet;
 
 use super::{ClientContext, ticker};
 use crate::{
@@ -37,9 +37,8 @@ pub(super) fn start(
     }
 }
 
-async fn run(mut context: ClientContext, http: HttpClient, route: UpstreamRoute) -> DrillHistory {
+async fn run(context: ClientContext, http: HttpClient, route: UpstreamRoute) -> DrillHistory {
     let mut tick = ticker(if route.is_allowed { CALL_INTERVAL } else { DENIED_CALL_INTERVAL });
-    let start = context.start;
     let mut running = FuturesUnordered::new();
     let mut calls = Vec::new();
     loop {
@@ -47,7 +46,7 @@ async fn run(mut context: ClientContext, http: HttpClient, route: UpstreamRoute)
             biased;
             Some(ended) = running.next() => calls.push(ended),
             continues = context.next_tick(&mut tick) => if continues {
-                running.push(call(&http, &route, start));
+                running.push(call(&context, &http, &route));
             } else {
                 break;
             },
@@ -58,11 +57,11 @@ async fn run(mut context: ClientContext, http: HttpClient, route: UpstreamRoute)
     DrillHistory { proxy_clients, ..DrillHistory::default() }
 }
 
-async fn call(http: &HttpClient, route: &UpstreamRoute, drill_start: Instant) -> ProxyCall {
-    let start = drill_start.elapsed();
-    let answer = http.get(route.addr, "/", CALL_TIMEOUT).await.map_err(|error| error.to_string());
+async fn call(context: &ClientContext, http: &HttpClient, route: &UpstreamRoute) -> ProxyCall {
+    let start = context.now();
+    let answer = http.get(route.addr, "/", CALL_TIMEOUT).await.map_err(String::from);
     let result = answer.and_then(|answer| {
         answer.json().ok_or_else(|| format!("unexpected response: {}", answer.text()))
     });
-    ProxyCall { start, end: drill_start.elapsed(), result }
+    ProxyCall { start, end: context.now(), result }
 }

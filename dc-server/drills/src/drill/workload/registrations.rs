@@ -6,7 +6,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use api::drill::TEST_SERVICE;
 use serde_json::json;
 
-use super::{ANSWER_TIMEOUT, ClientContext, error_outcome, ticker, transport_outcome};
+use super::{ANSWER_TIMEOUT, ClientContext, successful, ticker};
 use crate::drill::history::{
     AgentEndpoint, DrillHistory, OperationKind, OperationOutcome, RecordedOperation,
 };
@@ -17,10 +17,7 @@ const CHANGE_INTERVAL: Duration = Duration::from_millis(500);
 const INSTANCES_MIN: usize = 4;
 
 /// Uses the first agent of a datacenter.
-pub(super) async fn run(
-    mut context: ClientContext,
-    agents: Vec<Arc<AgentEndpoint>>,
-) -> DrillHistory {
+pub(super) async fn run(context: ClientContext, agents: Vec<Arc<AgentEndpoint>>) -> DrillHistory {
     let Some(via) = agents.first().cloned() else { return DrillHistory::default() };
     let mut tick = ticker(CHANGE_INTERVAL);
     let mut registered: VecDeque<Arc<str>> = VecDeque::new();
@@ -35,7 +32,7 @@ pub(super) async fn run(
                 (OperationKind::Register, format!("{TEST_SERVICE}-{next:04}").into())
             }
         };
-        let start = context.start.elapsed();
+        let start = context.now();
         let outcome = change(&context, &via, kind, &id).await;
         match (kind, &outcome) {
             (OperationKind::Register, OperationOutcome::Done) => registered.push_back(id.clone()),
@@ -43,7 +40,7 @@ pub(super) async fn run(
             // Retried with the next tick.
             _ => registered.push_front(id.clone()),
         }
-        let end = context.start.elapsed();
+        let end = context.now();
         let age = Duration::ZERO;
         let to = via.dc.clone();
         let operation =
@@ -67,9 +64,6 @@ async fn change(
             ("/v1/agent/service/register".to_owned(), body.to_string())
         }
     };
-    match context.http.put(via.http, &path, body, ANSWER_TIMEOUT).await {
-        Ok(answer) if answer.status.is_success() => OperationOutcome::Done,
-        Ok(answer) => error_outcome(&answer),
-        Err(error) => transport_outcome(&error),
-    }
+    let answer = context.http.put(via.http, &path, body, ANSWER_TIMEOUT).await;
+    successful(&answer).err().unwrap_or(OperationOutcome::Done)
 }

@@ -61,9 +61,8 @@ async fn write_changes(
             context.http.put(via.http, &path(&dc), count.to_string(), ANSWER_TIMEOUT).await;
         answer.is_ok_and(|answer| answer.status.is_success())
     };
-    let mut ticking = context.clone();
     let mut agents_in_turn = agents.iter().cycle();
-    while ticking.next_tick(&mut tick).await {
+    while context.next_tick(&mut tick).await {
         count += 1;
         if let Some(via) = agents_in_turn.next() {
             write(count, via).await;
@@ -81,10 +80,8 @@ async fn write_changes(
         }
         sleep(RETRY_INTERVAL).await;
     }
-    DrillHistory {
-        missed_updates: vec![format!("could not write the last change of the key of {dc}")],
-        ..DrillHistory::default()
-    }
+    let what = format!("could not write the last change of the key of {dc}");
+    DrillHistory { missed_updates: vec![what], ..DrillHistory::default() }
 }
 
 async fn watch(

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    drill::summary::{RunMetadata, without_result},
+    drill::summary::without_result,
     report::{sample, text::TextFormat},
 };
 
@@ -81,7 +81,7 @@ fn a_limit_that_is_no_longer_tested_is_a_regression() {
 
 #[test]
 fn a_run_without_a_result_is_a_regression() {
-    let metadata = RunMetadata { drill: sample::report().drill, ..RunMetadata::default() };
+    let metadata = DrillReport { drill: sample::report().drill, ..DrillReport::default() };
     let aborted = without_result(metadata, "it was interrupted".to_owned(), None);
     assert!(!compare(&[sample::report()], &[sample::report(), aborted]).passed);
 }

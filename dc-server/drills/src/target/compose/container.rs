@@ -195,6 +195,11 @@ impl Container {
         self.state.running && !self.state.restarting
     }
 
+    /// Tells whether it has processes that are not paused.
+    pub(super) fn is_active(&self) -> bool {
+        self.is_running() && !self.state.paused
+    }
+
     /// Tells whether it runs, or Docker is about to restart it.
     pub(super) fn is_alive(&self) -> bool {
         self.state.running

@@ -70,11 +70,8 @@ pub(super) async fn find_agents(
     deadline: Instant,
 ) -> Result<Vec<String>, DrillError> {
     // An entry point may start its agent late, so one look at a container without a datacenter is not enough.
-    let may_have_new_agent = |it: &Member| {
-        it.container.is_running()
-            && !it.container.state.paused
-            && (!it.is_examined || it.place.is_none())
-    };
+    let may_have_new_agent =
+        |it: &Member| it.container.is_active() && (!it.is_examined || it.place.is_none());
     let candidates =
         Vec::from_iter((0..members.len()).filter(|index| may_have_new_agent(&members[*index])));
     let processes =

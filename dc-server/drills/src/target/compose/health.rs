@@ -48,8 +48,8 @@ impl PassedChecks {
 
     /// Runs the checks of the running containers that have a [problem](Self::problem).
     pub(super) async fn check(&mut self, containers: impl Iterator<Item = &Container>) {
-        let can_run = |container: &&Container| container.is_running() && !container.state.paused;
-        let due = containers.filter(can_run).filter(|container| self.problem(container).is_some());
+        let due = containers
+            .filter(|container| container.is_active() && self.problem(container).is_some());
         let checks =
             stream::iter(due).map(async |container| passes(container).await.then_some(container));
         let passed: Vec<_> = checks.buffered(CONCURRENT_COMMANDS_MAX).collect().await;

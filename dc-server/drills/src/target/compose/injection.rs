@@ -10,7 +10,6 @@ use std::{
 use answers::{agent::AgentSelf, catalog::Check, drain::DrainAnswer};
 use api::catalog::NODE_MAINTENANCE;
 use futures::future::{join_all, try_join_all};
-use tokio::time::{Instant, sleep};
 use topology::{Datacenter, drain::DrainState};
 
 use super::{
@@ -22,6 +21,7 @@ use super::{
 };
 use crate::{
     drill::script::DrillFault,
+    poll::retry,
     processes::{containers::docker, control},
     target::{
         agent::{Agent, AgentApi},
@@ -70,17 +70,10 @@ impl ComposeTarget {
         let packets = PacketCounts::default();
         let addresses =
             action.silences().flat_map(|index| self.members[index].container.addresses()).collect();
-        self.active.insert(
-            number,
-            ActiveFault {
-                fault: fault.clone(),
-                leaders,
-                action: action.clone(),
-                packets,
-                addresses,
-                entries,
-            },
-        );
+        let fault = fault.clone();
+        let active =
+            ActiveFault { fault, leaders, action: action.clone(), packets, addresses, entries };
+        self.active.insert(number, active);
         written.map_err(|error| error.to_string())?;
         self.mark_silenced();
         self.publish_down_addresses();
@@ -103,10 +96,8 @@ impl ComposeTarget {
             Action::Drain(datacenters, parameters) => {
                 for dc in datacenters {
                     let api = &self.remote_agent(dc)?.api;
-                    control::drain_anyway(dc, parameters, async |path| {
-                        change_drain(api, path).await
-                    })
-                    .await?;
+                    let change = async |path: &str| change_drain(api, path).await;
+                    control::drain_anyway(dc, parameters, change).await?;
                 }
             }
         }
@@ -134,8 +125,8 @@ impl ComposeTarget {
         self.active.values().any(stops)
     }
 
-    /// Takes from an action what is already so, because the drill must not undo that. Returns how to undo the rest, for
-    /// each project.
+    /// Removes the containers from an action that are already in the state that it causes, because the drill must not undo
+    /// what the user has done. Returns how to undo the rest, for each project.
     async fn narrow(&self, action: &mut Action) -> Result<Vec<(String, Undo)>, String> {
         let by_project = |all: &BTreeSet<usize>, undo: fn(Vec<String>) -> Undo| {
             let mut ids: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -191,6 +182,7 @@ impl ComposeTarget {
 
     /// Says what a fault has done so far.
     pub(super) fn evidence(&self, active: &ActiveFault) -> FaultEvidence {
+        let commands = active.action.commands(&self.members);
         let (hit, effect) = match &active.action {
             Action::Kill(all) => (all.clone(), ObservedEffect::Containers("killed")),
             Action::Stop(all) => (all.clone(), ObservedEffect::Containers("stopped")),
@@ -203,12 +195,8 @@ impl ComposeTarget {
                 ObservedEffect::Packets(active.packets),
             ),
             Action::Drain(..) => {
-                return FaultEvidence {
-                    hit: Vec::new(),
-                    spared: Vec::new(),
-                    effect: ObservedEffect::Drain,
-                    commands: active.action.commands(&self.members),
-                };
+                let effect = ObservedEffect::Drain;
+                return FaultEvidence { hit: Vec::new(), spared: Vec::new(), effect, commands };
             }
         };
 
@@ -225,12 +213,8 @@ impl ComposeTarget {
             format!("{} ({reason})", members::title(&self.members, index))
         });
         let spared = spared.collect();
-        FaultEvidence {
-            hit: hit.iter().map(|index| members::title(&self.members, *index)).collect(),
-            spared,
-            effect,
-            commands: active.action.commands(&self.members),
-        }
+        let hit = hit.iter().map(|index| members::title(&self.members, *index)).collect();
+        FaultEvidence { hit, spared, effect, commands }
     }
 
     /// Undoes a fault that is no longer in the list of active ones. Returns how long Docker took.
@@ -263,24 +247,13 @@ impl ComposeTarget {
         entry: &JournalEntry,
         report: &dyn Fn(&str),
     ) -> Result<Duration, String> {
-        let still_holds = |id: &str| {
-            self.members
-                .iter()
-                .position(|member| member.id() == id)
-                .is_some_and(|it| self.is_stopped(it))
-        };
-        let overhead = entry
-            .restore_containers(&still_holds, report)
-            .await
-            .map_err(|error| error.to_string())?;
+        let index_of = |id: &str| self.members.iter().position(|member| member.id() == id);
+        let still_holds = |id: &str| index_of(id).is_some_and(|index| self.is_stopped(index));
+        let restored = entry.restore_containers(&still_holds, report).await;
+        let overhead = restored.map_err(|error| error.to_string())?;
 
-        let deadline = Instant::now() + AGENT_TIMEOUT;
-        while let Err(reason) = self.restore_agents(&entry.undo).await {
-            if Instant::now() >= deadline {
-                return Err(reason);
-            }
-            sleep(RETRY_INTERVAL).await;
-        }
+        retry(AGENT_TIMEOUT, RETRY_INTERVAL, async || self.restore_agents(&entry.undo).await)
+            .await?;
         entry.remove().await.map_err(|error| error.to_string())?;
         Ok(overhead.unwrap_or_default())
     }
@@ -310,7 +283,7 @@ impl ComposeTarget {
         Ok(())
     }
 
-    /// Tells the probes and the observers which containers the faults have taken.
+    /// Tells the probes and the observers which containers the faults have stopped or frozen.
     fn mark_silenced(&self) {
         let silenced: BTreeSet<usize> =
             self.active.values().flat_map(|it| it.action.silences()).collect();
@@ -325,12 +298,11 @@ impl ComposeTarget {
     }
 
     pub(super) fn impairments(&self) -> Vec<&Impairment> {
-        let actions = self.active.values().map(|fault| &fault.action);
-        actions
-            .filter_map(
-                |it| if let Action::Impair(impairment) = it { Some(impairment) } else { None },
-            )
-            .collect()
+        let impairments = self.active.values().filter_map(|fault| match &fault.action {
+            Action::Impair(impairment) => Some(impairment),
+            _ => None,
+        });
+        impairments.collect()
     }
 
     /// Gives all companions the routes of the active faults, at the same time.
@@ -365,15 +337,10 @@ impl ComposeTarget {
     async fn leaders(&self, fault: &DrillFault) -> Result<BTreeMap<Datacenter, String>, String> {
         let mut leaders = BTreeMap::new();
         for dc in fault.selectors().filter(|it| it.selection.depends_on_leader()).map(|it| &it.dc) {
-            let deadline = Instant::now() + AGENT_TIMEOUT;
-            while !leaders.contains_key(dc) {
-                match self.leader(dc).await {
-                    Some(name) => drop(leaders.insert(dc.clone(), name)),
-                    None if Instant::now() >= deadline => {
-                        return Err(format!("{dc} has no leader"));
-                    }
-                    None => sleep(RETRY_INTERVAL).await,
-                }
+            if !leaders.contains_key(dc) {
+                let find =
+                    async || self.leader(dc).await.ok_or_else(|| format!("{dc} has no leader"));
+                leaders.insert(dc.clone(), retry(AGENT_TIMEOUT, RETRY_INTERVAL, find).await?);
             }
         }
         Ok(leaders)

@@ -105,8 +105,7 @@ impl ComposeTarget {
             // The fault is translated again, so that it covers containers that have started since its injection.
             let selected = Action::of(&active.fault, &self.members, &active.leaders);
             for index in selected.as_ref().unwrap_or(&active.action).silences() {
-                let container = &self.members[index].container;
-                if container.is_running() && !container.state.paused {
+                if self.members[index].container.is_active() {
                     let name = members::title(&self.members, index);
                     return Err(format!("{name} runs during \"{}\"", active.fault));
                 }

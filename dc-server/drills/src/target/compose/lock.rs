@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
-
 use super::{
     ComposeConfig, RETRY_INTERVAL,
     journal::{JournalEntry, Undo},
@@ -11,6 +9,7 @@ use super::{
 };
 use crate::{
     drill::DrillError,
+    poll::retry,
     processes::containers::docker,
     target::companion::{
         connection::{CompanionConnection, CompanionRole},
@@ -82,20 +81,13 @@ impl LockedProjects {
 
 async fn lock(project: &str, image: &CompanionImage) -> Result<CompanionConnection, DrillError> {
     let name = format!("causeway-drill-{project}");
-    let deadline = Instant::now() + LOCK_TIMEOUT;
-    loop {
-        let error = match CompanionConnection::start(image, CompanionRole::Lock(&name)).await {
-            Ok(lock) => return Ok(lock),
-            Err(error) => error,
-        };
-        if Instant::now() < deadline {
-            sleep(RETRY_INTERVAL).await;
-        } else if docker(["container", "inspect", &name]).await.is_ok() {
-            return Err(DrillError::Project(format!(
+    let start = async || CompanionConnection::start(image, CompanionRole::Lock(&name)).await;
+    match retry(LOCK_TIMEOUT, RETRY_INTERVAL, start).await {
+        Err(_) if docker(["container", "inspect", &name]).await.is_ok() => {
+            Err(DrillError::Project(format!(
                 "another drill is running on {project}: wait until it ends. If there is none, run docker rm -f {name}"
-            )));
-        } else {
-            return Err(error.into());
+            )))
         }
+        started => Ok(started?),
     }
 }

@@ -29,9 +29,9 @@ const HTTP_PORT: u16 = 8500;
 const IMAGE_CHECK: [&str; 2] = ["/causeway", "health-check"];
 
 /// A container of a project. Members are never removed, so their indexes stay valid.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Member {
-    /// That of its service, with a number if the service has several containers.
+    /// The name of its service, with a number if the service has several containers.
     pub(super) name: String,
     /// As of the last inspection.
     pub(super) container: Container,
@@ -42,7 +42,7 @@ pub(super) struct Member {
     pub(super) origin: Arc<ContainerOrigin>,
     /// What its companion must be able to do.
     pub(super) needs: CompanionNeed,
-    /// The start of the container to which its companion belongs.
+    /// The start time of the container when its companion was attached. After a restart, it needs a new companion.
     pub(super) attached_to: Option<String>,
     /// Whether the drill has ever found it running or restarting. Faults select only such containers.
     pub(super) has_run: bool,
@@ -54,8 +54,9 @@ pub(super) struct Member {
     pub(super) should_run: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CompanionNeed {
+    #[default]
     None,
     Requests,
     Links,
@@ -68,12 +69,10 @@ impl Member {
         let services = Vec::from_iter(containers.iter().map(service_of));
         let members = containers.into_iter().map(|container| {
             let service = container.service();
+            let replicas =
+                services.iter().filter(|other| **other == service_of(&container)).count();
             let name = match container.label("com.docker.compose.container-number") {
-                Some(number)
-                    if services.iter().filter(|it| **it == service_of(&container)).count() > 1 =>
-                {
-                    format!("{service}-{number}")
-                }
+                Some(number) if replicas > 1 => format!("{service}-{number}"),
                 _ => service.to_owned(),
             };
             let place = container.label(DATACENTER_LABEL).map(Datacenter::new).transpose();
@@ -82,20 +81,8 @@ impl Member {
             })?;
             let id = container.id.clone();
             let origin = Arc::new(ContainerOrigin { id, name: name.clone(), ..Default::default() });
-            Ok(Self {
-                name,
-                has_run: container.is_alive() && !container.state.paused,
-                container,
-                place,
-                process: None,
-                agent: None,
-                origin,
-                needs: CompanionNeed::None,
-                attached_to: None,
-                is_examined: false,
-                was_healthy: false,
-                should_run: false,
-            })
+            let has_run = container.is_alive() && !container.state.paused;
+            Ok(Self { name, has_run, container, place, origin, ..Self::default() })
         });
         let mut members = members.collect::<Result<Vec<_>, DrillError>>()?;
         members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -344,10 +331,8 @@ pub(super) fn stand_ins<'a>(members: &'a [Member], original: &Member) -> Vec<&'a
     };
     let others = inventory(members).into_keys().filter(|dc| original.place.as_ref() != Some(dc));
     let most_similar = |dc: Datacenter| {
-        members
-            .iter()
-            .filter(|it| it.has_run && it.place.as_ref() == Some(&dc))
-            .min_by_key(difference)
+        let there = members.iter().filter(|it| it.has_run && it.place.as_ref() == Some(&dc));
+        there.min_by_key(difference)
     };
     others.filter_map(most_similar).collect()
 }

@@ -47,65 +47,53 @@ pub(super) async fn start(
     report: &dyn Fn(&str),
 ) -> io::Result<Duration> {
     let began = Instant::now();
-    let mut all = container::of_project(project).await?;
+    let all = container::of_project(project).await?;
     let dependencies = read_dependencies(&all).await.unwrap_or_else(|reason| {
         report(&format!("cannot read depends_on of {project}, so its containers start in their former order: {reason}"));
         Dependencies::new()
     });
 
-    let mut started = BTreeSet::new();
+    let mut state = StartupState { ids, all, dependencies, ..StartupState::default() };
     let mut announced = BTreeSet::new();
     let mut waited = Duration::ZERO;
-    let mut passed_checks = PassedChecks::default();
     // A container that cannot start must not keep the others down.
     let mut result = Ok(());
     loop {
-        let is_pending = |it: &Container| {
-            ids.contains(&it.id.as_str()) && !it.is_alive() && !started.contains(&it.id)
-        };
-        let state = StartupState {
-            all: &all,
-            dependencies: &dependencies,
-            started: &started,
-            passed_checks: &passed_checks,
-            is_pending: &is_pending,
-        };
-        let (mut ready, blocked): (Vec<_>, Vec<_>) = all
-            .iter()
-            .filter(|it| is_pending(it))
-            .map(|it| (it, state.blocker(it).filter(|_| waited < DEPENDENCY_TIMEOUT)))
-            .partition(|(_, blocker)| blocker.is_none());
+        let mut ready = Vec::new();
+        let mut blocked = Vec::new();
+        for container in state.all.iter().filter(|container| state.is_pending(container)) {
+            match state.blocker(container).filter(|_| waited < DEPENDENCY_TIMEOUT) {
+                Some(blocker) => blocked.push((container.service(), blocker.to_owned())),
+                None => ready.push(container),
+            }
+        }
         if ready.is_empty() && blocked.is_empty() {
             return result.map(|()| began.elapsed().saturating_sub(waited));
         }
 
         if ready.is_empty() {
-            let awaited = BTreeSet::from_iter(blocked.iter().filter_map(|(_, blocker)| *blocker));
-            let awaited = Vec::from_iter(awaited.into_iter().map(str::to_owned));
+            let mut awaited = BTreeSet::new();
             for (waiting, blocker) in blocked {
-                let line =
-                    format!("{} waits for {}", waiting.service(), blocker.unwrap_or_default());
+                let line = format!("{waiting} waits for {blocker}");
                 if announced.insert(line.clone()) {
                     report(&line);
                 }
+                awaited.insert(blocker);
             }
+
             let since = Instant::now();
             sleep(POLL_INTERVAL).await;
-            all = container::of_project(project).await?;
-            passed_checks
-                .check(all.iter().filter(|it| awaited.iter().any(|name| name == it.service())))
-                .await;
+            state.all = container::of_project(project).await?;
+            let blockers = state.all.iter().filter(|other| awaited.contains(other.service()));
+            state.passed_checks.check(blockers).await;
             waited += since.elapsed();
         } else {
             // Compose has started each container after its dependencies.
-            ready.sort_by_key(|(it, _)| (it.network_owner().is_some(), it.started_at()));
-            let outcome =
-                docker(["start"].into_iter().chain(ready.iter().map(|(it, _)| it.id.as_str())))
-                    .await;
-            result = result.and(outcome.map(drop));
-            let ready = Vec::from_iter(ready.into_iter().map(|(it, _)| it.id.clone()));
-            started.extend(ready);
-            all = container::of_project(project).await?;
+            ready.sort_by_key(|it| (it.network_owner().is_some(), it.started_at()));
+            let ids = || ready.iter().map(|container| container.id.as_str());
+            result = result.and(docker(["start"].into_iter().chain(ids())).await.map(drop));
+            state.started.extend(ids().map(str::to_owned));
+            state.all = container::of_project(project).await?;
         }
     }
 }
@@ -135,23 +123,30 @@ pub(super) async fn not_returned(projects: &[String], ids: &[&str]) -> Vec<Strin
     stopped.map(describe).collect()
 }
 
+#[derive(Default)]
 struct StartupState<'a> {
-    all: &'a [Container],
-    dependencies: &'a Dependencies,
+    /// The containers to start.
+    ids: &'a [&'a str],
+    all: Vec<Container>,
+    dependencies: Dependencies,
     /// The containers that the drill has started so far.
-    started: &'a BTreeSet<String>,
-    passed_checks: &'a PassedChecks,
-    is_pending: &'a dyn Fn(&Container) -> bool,
+    started: BTreeSet<String>,
+    passed_checks: PassedChecks,
 }
 
-impl<'a> StartupState<'a> {
+impl StartupState<'_> {
+    fn is_pending(&self, container: &Container) -> bool {
+        let id = container.id.as_str();
+        self.ids.contains(&id) && !container.is_alive() && !self.started.contains(id)
+    }
+
     /// Returns a service for which a container has to wait.
-    fn blocker(&self, container: &Container) -> Option<&'a str> {
+    fn blocker(&self, container: &Container) -> Option<&str> {
         let needed = self.dependencies.get(container.service()).map_or(&[][..], Vec::as_slice);
         let blocks = |other: &&Container| {
             let owns_network = container.network_owner() == Some(other.id.as_str());
             let mut conditions = needed.iter().filter(|(service, _)| service == other.service());
-            (owns_network && (self.is_pending)(other))
+            (owns_network && self.is_pending(other))
                 || conditions.any(|(_, it)| !self.is_ready(other, *it))
         };
         self.all.iter().find(blocks).map(Container::service)
@@ -161,7 +156,7 @@ impl<'a> StartupState<'a> {
     fn is_ready(&self, dependency: &Container, condition: Condition) -> bool {
         let is_restarted = self.started.contains(&dependency.id);
         match (condition, self.passed_checks.problem(dependency)) {
-            _ if (self.is_pending)(dependency) => false,
+            _ if self.is_pending(dependency) => false,
             _ if !dependency.is_alive() || dependency.state.paused => true,
             (Condition::Started, _) | (Condition::Healthy, None) => true,
             (Condition::Healthy, Some(health)) => health != "starting" && !is_restarted,

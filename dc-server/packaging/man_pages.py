@@ -75,17 +75,20 @@ def page(words, about, help_text, version):
     if text.strip():
         out += [".SH DESCRIPTION", *description(text)[1:]]
     subcommands = []
+    # The sections of the program's own help are the groups of its commands.
+    if not words:
+        out.append(".SH COMMANDS")
     for section in sections:
         heading, _, body = section.partition("\n")
-        heading = {"Available commands are:": "Commands:"}.get(heading, heading).rstrip(":")
-        out.append(f".SH {heading.upper()}")
+        heading = heading.rstrip(":")
+        out.append(f".SH {heading.upper()}" if words else f".SS {heading}")
         if re.match(r"\s*-", body):
             out += options(body)
             continue
         for item, item_about in entries(body):
             out += [".TP", rf"\fB{escape(item)}\fR", escape(item_about)]
-        if heading in ("Commands", "Subcommands"):
-            subcommands = entries(body)
+        if not words or heading in ("Commands", "Subcommands"):
+            subcommands += entries(body)
     return "\n".join(out) + "\n", subcommands
 
 

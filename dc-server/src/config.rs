@@ -126,10 +126,13 @@ pub fn build(
     if !errors.is_empty() {
         return Err(ConfigErrors(errors));
     }
-    let (agent, adjusted) = build::agent(&settings, host, sources.dev);
-    warnings.extend(adjusted);
+    let built = build::agent(&settings, host, sources.dev);
+    let Some(agent) = built.agent.filter(|_| built.errors.is_empty()) else {
+        return Err(ConfigErrors(built.errors));
+    };
+    warnings.extend(built.warnings.into_iter().chain(built.disabled));
     Ok(LoadedConfig {
-        agent: agent?,
+        agent,
         warnings,
         overridden: overrides.found,
         settings,

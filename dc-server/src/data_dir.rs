@@ -167,10 +167,9 @@ impl DataDir {
     pub fn node_id(&self, new_id: NodeId) -> Result<NodeId, DataDirError> {
         let path = self.path.join(NODE_ID_FILE);
         match fs::read(&path).map(text::decode_lossy) {
-            Ok(text) => match Uuid::parse_str(text.trim()) {
-                Ok(id) => Ok(NodeId(id)),
-                Err(_) => Err(DataDirError::NodeId(path)),
-            },
+            Ok(text) => {
+                Uuid::parse_str(text.trim()).map(NodeId).or(Err(DataDirError::NodeId(path)))
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let result = files::replace(&path, format!("{new_id}\n").as_bytes());
                 result.map_err(|source| io_error("write", &path, source))?;

@@ -25,10 +25,8 @@ pub mod reload;
 pub mod telemetry;
 
 mod client;
-mod core;
 mod interface;
 mod lan_pool;
-mod leader_tasks;
 mod server;
 mod services;
 mod upgrade;
@@ -38,6 +36,7 @@ use std::{
     collections::BTreeMap,
     future::Future,
     hash::{DefaultHasher, Hash, Hasher},
+    net::SocketAddr,
     path::PathBuf,
     pin::Pin,
     sync::Arc,
@@ -50,7 +49,8 @@ use ::server::{
     dispatch::{request_rates::RequestLimiter, server_agent::ServerAgent},
     metrics,
 };
-use certs::{identity::Identity, store::KeyStore};
+use anyhow::Context;
+use certs::{store::KeyStore, verify::AcceptPolicy};
 use cli::release::{self, Revision};
 use futures::future::OptionFuture;
 use lan_agent::{
@@ -60,17 +60,19 @@ use lan_agent::{
     },
     callers,
     checks::{self, CheckRunner},
-    dns::{self, DnsHandle},
+    dns,
     http::{self, listen::BoundAddress},
     local, path_checks,
-    pool::{LanPool, packets::PacketNetwork},
+    pool::LanPool,
     remote_exec,
     servers::{cluster_memory::CACHE_FILE, rpc_client::RpcClient},
     tokens::AgentTokens,
     watches::WatchRunner,
 };
-use primitives::duration;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, timeout},
+};
 use tokio_util::sync::CancellationToken;
 use topology::{
     MemberProfile, NodeId, NodeRole,
@@ -78,7 +80,9 @@ use topology::{
     site::{SITE_TAG, WITNESS_TAG},
 };
 use tracing::{error, info, warn};
-use transport::{LinkEndpoint, sockets::SocketFactory};
+use transport::{
+    LinkConfig, LinkEndpoint, LinkLimits, Listener, NetworkProfile, sockets::KernelSockets,
+};
 use uuid::Builder;
 use wan_federation::pool::gateway_directory;
 
@@ -87,7 +91,7 @@ use self::{
     reload::ReloadTargets,
     upgrade::FirstStart,
 };
-use crate::{config, data_dir::DataDir};
+use crate::{config::AgentConfig, data_dir::DataDir};
 
 /// A server that has left only leads again if others leave, too. Then its successor has probably stopped already.
 const TRANSFER_TIMEOUT_AFTER_LEAVE: Duration = Duration::from_millis(500);
@@ -95,12 +99,8 @@ const TRANSFER_TIMEOUT_AFTER_LEAVE: Duration = Duration::from_millis(500);
 /// Timeout for notifying peers before the links are closed.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Sockets, randomness, time and other resources from outside the node.
+/// Randomness, time and other resources from outside the node.
 pub struct Environment {
-    /// For links.
-    pub sockets: Arc<dyn SocketFactory>,
-    /// For the LAN pool.
-    pub packets: Arc<dyn PacketNetwork>,
     /// Seed for all random choices; different at each start.
     pub seed: u64,
     /// Start of the process in Unix milliseconds; higher at each start.
@@ -111,22 +111,24 @@ pub struct Environment {
     pub revision: Revision,
     /// Directory of the user's development CA.
     pub development_ca_dir: PathBuf,
-    /// Address of the Docker engine for checks; `None` for the default.
-    pub docker_host: Option<String>,
+    /// Address of the Docker engine for checks; empty for the default.
+    pub docker_host: String,
     /// For requests to other systems.
     pub proxies: ForwardProxies,
     pub join: JoinAddresses,
 }
 
-impl Environment {
-    /// Returns the current Unix time in milliseconds.
-    fn now_ms(&self) -> u64 {
-        let passed = duration::millis(self.boot.elapsed());
-        self.boot_ms.saturating_add(passed)
+type BackgroundTask = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// Tasks that start with [`LocalNode::run`], and run until the node stops.
+#[derive(Default)]
+struct Tasks(Vec<BackgroundTask>);
+
+impl Tasks {
+    fn add(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.push(Box::pin(task));
     }
 }
-
-type BackgroundTask = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A node whose addresses are bound.
 pub struct LocalNode {
@@ -134,8 +136,7 @@ pub struct LocalNode {
     link: LinkEndpoint,
     server: Option<ServerAgent>,
     joiner: PoolJoiner,
-    /// Run until the node stops.
-    tasks: Vec<BackgroundTask>,
+    tasks: Tasks,
     /// Ends by itself when the agent stops.
     http: BackgroundTask,
     http_addresses: Vec<BoundAddress>,
@@ -144,29 +145,28 @@ pub struct LocalNode {
 }
 
 /// Builds a node and binds its addresses.
-pub async fn start(
-    config: &config::AgentConfig,
-    environment: Environment,
-) -> anyhow::Result<LocalNode> {
+pub async fn start(config: &AgentConfig, environment: Environment) -> anyhow::Result<LocalNode> {
     for warning in config.insecure_settings() {
         warn!("{warning}");
     }
     let data_dir = config.data_dir.as_deref().map(DataDir::open).transpose()?;
     let me = profile(config, data_dir.as_ref(), &environment)?;
-    let saved_tokens = data_dir.as_ref().filter(|_| config.acl.token_persistence);
-    let tokens = AgentTokens::new(config.acl.tokens.clone(), saved_tokens.map(DataDir::path));
-    if let Some(enrolment) = &config.enrolment {
-        let sockets = environment.sockets.clone();
-        let (keys, renewal) = enrolment::keys(config, enrolment, sockets, tokens.clone()).await?;
-        let base = NodeBase { me, keys, tokens, data_dir };
-        return client::start(config, environment, base, Some(renewal));
-    }
-    let identity = Identity::new(me.dc.clone(), me.role, Some(me.name.clone()));
-    let keys = keys::for_links(config, &identity, &environment.development_ca_dir)?;
-    let base = NodeBase { me, keys, tokens, data_dir };
+    let saved_tokens = config.data_dir.as_deref().filter(|_| config.acl.token_persistence);
+    let tokens = AgentTokens::new(config.acl.tokens.clone(), saved_tokens);
+
+    let (keys, renewal) = match &config.enrolment {
+        Some(enrolment) => {
+            let (keys, renewal) = enrolment::keys(config, enrolment, tokens.clone()).await?;
+            (keys, Some(renewal))
+        }
+        None => (keys::for_links(config, &environment.development_ca_dir)?, None),
+    };
+
+    let tasks = Tasks::default();
+    let builder = NodeBuilder { config, environment, me, keys, tokens, tasks, data_dir };
     match config.role {
-        NodeRole::Server => server::start(config, environment, base).await,
-        NodeRole::Client => client::start(config, environment, base, None),
+        NodeRole::Server => builder.start_server().await,
+        NodeRole::Client => builder.start_client(renewal),
     }
 }
 
@@ -175,22 +175,16 @@ impl LocalNode {
         &self.parts.agent
     }
 
-    /// Returns the addresses of the HTTP interface.
-    pub fn http_addresses(&self) -> &[BoundAddress] {
-        &self.http_addresses
-    }
-
-    pub fn dns(&self) -> &DnsHandle {
-        &self.parts.dns
+    /// Returns the addresses of the HTTP and DNS interfaces.
+    pub fn client_addresses(&self) -> Vec<String> {
+        let dns = self.parts.dns.addresses().iter().map(|addr| format!("dns://{addr}"));
+        self.http_addresses.iter().map(ToString::to_string).chain(dns).collect()
     }
 
     /// Runs the node until its agent is told to stop. Returns an error if the agent stops because
     /// it could not join a pool, or has found members that are too old.
     pub async fn run(mut self) -> anyhow::Result<()> {
-        let mut running = tokio::task::JoinSet::new();
-        for task in self.tasks {
-            running.spawn(task);
-        }
+        let mut running = JoinSet::from_iter(self.tasks.0);
         let first_start =
             self.server.as_ref().and_then(|server| FirstStart::of(server, self.data_dir.as_ref()));
         let outcome = tokio::select! {
@@ -237,7 +231,7 @@ async fn step_down(server: &ServerAgent) {
 
 /// Returns the node's own entry in the LAN pool.
 fn profile(
-    config: &config::AgentConfig,
+    config: &AgentConfig,
     data_dir: Option<&DataDir>,
     environment: &Environment,
 ) -> anyhow::Result<MemberProfile> {
@@ -290,137 +284,156 @@ fn profile(
     Ok(profile.in_segment(&config.segment))
 }
 
-/// What a node has before it binds its addresses.
-struct NodeBase {
+/// What the parts of a node are built from. Each module adds the methods for its part.
+struct NodeBuilder<'a> {
+    config: &'a AgentConfig,
+    environment: Environment,
     me: MemberProfile,
     keys: KeyStore,
     tokens: AgentTokens,
+    /// The tasks of the parts that exist so far.
+    tasks: Tasks,
     data_dir: Option<DataDir>,
 }
 
 /// The parts of a node below its interfaces.
 struct NodeCore {
     link: LinkEndpoint,
-    limiter: RequestLimiter,
-    server: Option<ServerAgent>,
-    joiner: PoolJoiner,
-    tasks: Vec<BackgroundTask>,
-}
-
-fn agent_config(
-    config: &config::AgentConfig,
-    environment: &Environment,
-    base: &NodeBase,
-    grpc_ports: GrpcPorts,
-) -> agent::Config {
-    let NodeBase { me, tokens, data_dir, .. } = base;
-    agent::Config {
-        primary_dc: config.primary().clone(),
-        me: me.clone(),
-        revision: environment.revision.commit,
-        build_date: environment.revision.date,
-        request_timeout: config.limits.rpc_client_timeout,
-        hold_timeout: config.rpc_hold_timeout,
-        transfer_timeout: config.limits.rpc_transfer_timeout,
-        drain_time: if config.is_server() { config.leave.drain_time } else { Duration::ZERO },
-        remote_scripts: config.checks.remote_scripts,
-        default_intention: config.mesh.default_intention,
-        grpc_ports,
-        translate_wan: config.translate_wan,
-        failover: config.http.client_failover(),
-        acl: config.acl.settings.clone(),
-        tokens: tokens.clone(),
-        cache_file: data_dir.as_ref().map(|dir| dir.path().join(CACHE_FILE)),
-        seed: environment.seed,
-        started_ms: environment.boot_ms,
-    }
-}
-
-/// Returns the tasks that only need the agent.
-fn agent_tasks(agent: &Arc<Agent>, config: &config::AgentConfig, seed: u64) -> Vec<BackgroundTask> {
-    let mut tasks: Vec<BackgroundTask> = vec![
-        Box::pin(local::check_metrics::run(agent.local.clone())),
-        Box::pin(checks::status_log::run(agent.local.clone())),
-        Box::pin(lookup::maintain_cache(agent.clone())),
-        Box::pin(coordinates::run(agent.clone(), seed)),
-        Box::pin(events::run(agent.clone())),
-    ];
-    if let Some(settings) = &config.path_checks {
-        tasks.push(Box::pin(path_checks::run(agent.clone(), settings.clone())));
-    }
-    if config.remote_exec {
-        tasks.push(Box::pin(remote_exec::run(agent.clone())));
-    }
-    tasks
-}
-
-/// Binds the HTTP, gRPC and DNS interfaces and completes the node.
-fn finish(
-    config: &config::AgentConfig,
-    environment: &Environment,
-    base: NodeBase,
     pool: LanPool,
     rpc_client: Arc<dyn RpcClient>,
-    core: NodeCore,
-) -> anyhow::Result<LocalNode> {
-    let identity = Identity::new(base.me.dc.clone(), base.me.role, Some(base.me.name.clone()));
-    let (xds, grpc_acceptor) =
-        interface::bind_grpc(config, &identity, &environment.development_ca_dir)?;
-    let settings = agent_config(config, environment, &base, xds.ports());
-    let NodeBase { me, keys, data_dir, .. } = base;
-    let NodeCore { link, limiter, server, joiner, mut tasks } = core;
-    limiter.configure(&config.request_rates, Instant::now());
-    let runner = CheckRunner::default();
-    let local = services::open(config, &me, data_dir.as_ref(), &runner)?;
-    let dir = data_dir.as_ref().map(|dir| dir.path().to_owned());
-    tasks.push(Box::pin(metrics::run_node_metrics(me, rpc_client.server_status(), dir)));
-    let stop = CancellationToken::new();
-    let redacted_config = config.to_redacted_json();
-    let process = environment.process.clone();
-    let agent = Agent::new(
-        settings,
-        redacted_config,
-        pool,
-        rpc_client,
-        local.clone(),
-        process,
-        stop.clone(),
-    );
-    tasks.push(Box::pin(anti_entropy::run(agent.clone(), environment.seed)));
-    tasks.extend(server.iter().map(|it| services::sync_after_restores(it.raft.view(), &local)));
-    tasks.extend(agent_tasks(&agent, config, environment.seed));
-    let checks = services::checks(config, environment);
-    tasks.push(Box::pin(callers::run(agent.clone(), checks.connections.clone())));
-    tasks.push(Box::pin(runner.run(checks, local, Arc::new(agent.clone()), stop)));
-    let watches = WatchRunner::new(agent.clone(), environment.proxies.clone());
-    watches.set(&config.definitions.watches);
-    let (settings, acceptor) =
-        interface::settings(config, &identity, &environment.development_ca_dir)?;
-    let connections_max = settings.connections_per_client_max.clone();
-    let (http_addresses, interface) = http::bind(settings, agent.clone())?;
-    if let Some(settings) = interface::health_url(config)? {
-        tasks.push(Box::pin(http::bind(settings, agent.clone())?.1));
+    limiter: RequestLimiter,
+    server: Option<ServerAgent>,
+}
+
+impl NodeBuilder<'_> {
+    /// Binds a socket for connections within the datacenter.
+    fn bind_link(&self, addr: SocketAddr) -> anyhow::Result<(LinkEndpoint, Listener)> {
+        let accept = AcceptPolicy::Datacenter(self.me.dc.clone());
+        LinkEndpoint::bind(self.link_config(addr, accept, NetworkProfile::Lan), &KernelSockets)
+            .with_context(|| format!("cannot bind {addr} (UDP) for the server link"))
     }
-    let settings = dns::Config {
-        listen: config.addresses.dns.clone(),
-        settings: config.dns.in_domain(&config.domain),
-    };
-    let (dns, run) = dns::bind(settings, agent.clone())?;
-    tasks.push(Box::pin(run));
-    tasks.push(Box::pin(xds.run(agent.clone())));
-    for acceptor in acceptor.iter().chain(&grpc_acceptor) {
-        tasks.push(Box::pin(acceptor.clone().watch()));
+
+    fn link_config(
+        &self,
+        addr: SocketAddr,
+        accept: AcceptPolicy,
+        profile: NetworkProfile,
+    ) -> LinkConfig {
+        let me = self.config.identity();
+        let keys = self.keys.clone();
+        LinkConfig { addr, me, keys, accept, profile, seed: None, limits: LinkLimits::default() }
     }
-    let parts = ReloadTargets {
-        agent,
-        keys,
-        acceptor,
-        grpc_acceptor,
-        connections_max,
-        limiter,
-        dns,
-        watches,
-    };
-    let http = Box::pin(interface);
-    Ok(LocalNode { parts, link, server, joiner, tasks, http, http_addresses, data_dir })
+
+    /// Binds the HTTP, gRPC and DNS interfaces and completes the node.
+    fn finish(mut self, core: NodeCore) -> anyhow::Result<LocalNode> {
+        let config = self.config;
+        let NodeCore { link, pool, rpc_client, limiter, server } = core;
+        let federation = server.as_ref().and_then(|server| server.federation.clone());
+        let joiner = PoolJoiner::new(config, &self.environment.join, pool.clone(), federation);
+        let (xds, grpc_acceptor) =
+            interface::bind_grpc(config, &self.environment.development_ca_dir)?;
+        limiter.configure(&config.request_rates, Instant::now());
+
+        let runner = CheckRunner::default();
+        let local = services::open(config, &self.me, &runner)?;
+        let status = rpc_client.server_status();
+        self.tasks.add(metrics::run_node_metrics(self.me.clone(), status, config.data_dir.clone()));
+
+        let stop = CancellationToken::new();
+        let agent = Agent::new(
+            self.agent_config(xds.ports()),
+            config.to_redacted_json(),
+            pool,
+            rpc_client,
+            local.clone(),
+            self.environment.process.clone(),
+            stop.clone(),
+        );
+        self.add_agent_tasks(&agent, server.as_ref());
+
+        let Self { environment, keys, mut tasks, data_dir, .. } = self;
+        let checks = services::checks(config, &environment);
+        tasks.add(callers::run(agent.clone(), checks.connections.clone()));
+        tasks.add(runner.run(checks, local, Arc::new(agent.clone()), stop));
+        let watches = WatchRunner::new(agent.clone(), environment.proxies.clone());
+        watches.set(&config.definitions.watches);
+
+        let (settings, acceptor) = interface::settings(config, &environment.development_ca_dir)?;
+        let connections_max = settings.connections_per_client_max.clone();
+        let (http_addresses, interface) = http::bind(settings, agent.clone())?;
+        if let Some(settings) = interface::health_url(config)? {
+            tasks.add(http::bind(settings, agent.clone())?.1);
+        }
+
+        let settings = dns::Config {
+            listen: config.addresses.dns.clone(),
+            settings: config.dns.in_domain(&config.domain),
+        };
+        let (dns, run) = dns::bind(settings, agent.clone())?;
+        tasks.add(run);
+        tasks.add(xds.run(agent.clone()));
+        for acceptor in acceptor.iter().chain(&grpc_acceptor) {
+            tasks.add(acceptor.clone().watch());
+        }
+
+        let parts = ReloadTargets {
+            agent,
+            keys,
+            acceptor,
+            grpc_acceptor,
+            connections_max,
+            limiter,
+            dns,
+            watches,
+        };
+        let http = Box::pin(interface);
+        Ok(LocalNode { parts, link, server, joiner, tasks, http, http_addresses, data_dir })
+    }
+
+    fn agent_config(&self, grpc_ports: GrpcPorts) -> agent::Config {
+        let Self { config, environment, .. } = self;
+        agent::Config {
+            primary_dc: config.primary().clone(),
+            me: self.me.clone(),
+            revision: environment.revision.commit,
+            build_date: environment.revision.date,
+            request_timeout: config.limits.rpc_client_timeout,
+            hold_timeout: config.rpc_hold_timeout,
+            transfer_timeout: config.limits.rpc_transfer_timeout,
+            drain_time: if config.is_server() { config.leave.drain_time } else { Duration::ZERO },
+            remote_scripts: config.checks.remote_scripts,
+            default_intention: config.mesh.default_intention,
+            grpc_ports,
+            translate_wan: config.translate_wan,
+            failover: config.http.client_failover(),
+            acl: config.acl.settings.clone(),
+            tokens: self.tokens.clone(),
+            cache_file: config.data_file(CACHE_FILE),
+            seed: environment.seed,
+            started_ms: environment.boot_ms,
+        }
+    }
+
+    /// Adds the tasks that maintain the state of the agent.
+    fn add_agent_tasks(&mut self, agent: &Arc<Agent>, server: Option<&ServerAgent>) {
+        let Self { config, environment, tasks, .. } = self;
+        tasks.add(anti_entropy::run(agent.clone(), environment.seed));
+        if let Some(server) = server {
+            tasks.add(services::sync_after_restores(
+                server.raft.view().clone(),
+                agent.local.clone(),
+            ));
+        }
+        tasks.add(local::check_metrics::run(agent.local.clone()));
+        tasks.add(checks::status_log::run(agent.local.clone()));
+        tasks.add(lookup::maintain_cache(agent.clone()));
+        tasks.add(coordinates::run(agent.clone(), environment.seed));
+        tasks.add(events::run(agent.clone()));
+        if let Some(settings) = &config.path_checks {
+            tasks.add(path_checks::run(agent.clone(), settings.clone()));
+        }
+        if config.remote_exec {
+            tasks.add(remote_exec::run(agent.clone()));
+        }
+    }
 }

@@ -24,17 +24,12 @@ mod templated_policy;
 use super::CliCommand;
 
 /// All commands of the group.
-pub(super) fn commands() -> impl Iterator<Item = &'static CliCommand> {
-    [
-        &bootstrap::COMMANDS[..],
-        &agent_token::COMMANDS,
-        &commands::AUTH_METHOD,
-        &commands::BINDING_RULE,
-        &commands::POLICY,
-        &commands::ROLE,
-        &commands::TOKEN,
-        &templated_policy::COMMANDS,
-    ]
-    .into_iter()
-    .flatten()
-}
+pub(super) static COMMANDS: [&[CliCommand]; 7] = [
+    &[bootstrap::COMMAND, agent_token::COMMAND],
+    &commands::AUTH_METHOD,
+    &commands::BINDING_RULE,
+    &commands::POLICY,
+    &commands::ROLE,
+    &commands::TOKEN,
+    &templated_policy::COMMANDS,
+];

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, io::Write};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
+use client::ApiRequest;
 use serde_json::Value;
 
 use super::{ArgumentCount, CliCommand, FORMAT, Invocation, response::ReadResponse, usage_error};
@@ -19,8 +20,7 @@ pub(super) const INFO: CliCommand = CliCommand {
 };
 
 fn info(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let agent: Value =
-        call.client()?.get("/v1/agent/self", &[]).read_json("Error querying agent")?;
+    let agent: Value = call.get_json("/v1/agent/self", &[], "Error querying agent")?;
     let Some(Value::Object(stats)) = agent.get("Stats") else {
         bail!("Agent provided invalid stats");
     };
@@ -131,11 +131,8 @@ fn monitor(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if call.args.is_set("log-json") {
         query.push(("logjson", ""));
     }
-    let mut client = call.client()?;
-    let stream = client
-        .open("/v1/agent/monitor", &query)
-        .map_err(|error| anyhow!("Error starting monitor: {error:#}"))?;
-    match client.follow(stream, &mut call.io.out)? {
+    let request = ApiRequest::get("/v1/agent/monitor", &query);
+    match call.client()?.follow(request, &mut call.io.out, "Error starting monitor")? {
         Completion::Interrupted => Ok(()),
         Completion::Finished => {
             bail!("the stream was closed: the agent has stopped or is unreachable")

@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::anyhow;
 use api::json_record::namespace;
 use bytes::Bytes;
 use client::{
@@ -177,22 +178,18 @@ impl ApiClient {
         })
     }
 
-    /// Opens a response that [`ApiClient::follow`] reads.
-    pub fn open(
-        &mut self,
-        path: &str,
-        query: &[(&str, &str)],
-    ) -> anyhow::Result<StreamingResponse> {
-        let request = ApiRequest::get(path, query);
-        self.runtime.block_on(self.connection.open(request, RESPONSE_TIMEOUT))
-    }
-
-    /// Copies the body to `out` as it arrives, until it ends or is interrupted.
+    /// Copies the body of a response to `out` as it arrives, until it ends or is interrupted. If there is no response, the
+    /// error begins with `failed`.
     pub fn follow(
         &mut self,
-        StreamingResponse(mut reply): StreamingResponse,
+        request: ApiRequest<'_>,
         out: &mut dyn Write,
+        failed: &str,
     ) -> anyhow::Result<Completion> {
+        let opened = self.runtime.block_on(self.connection.open(request, RESPONSE_TIMEOUT));
+        let StreamingResponse(mut reply) =
+            opened.map_err(|error| anyhow!("{failed}: {error:#}"))?;
+
         exit_when_interrupted()?;
         self.runtime.block_on(async {
             let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());

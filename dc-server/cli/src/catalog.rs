@@ -6,12 +6,11 @@ use std::{
 };
 
 use answers::catalog::{Node, NodeWithServices};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     CliCommand, FILTER, FORMAT, Invocation,
     flags::ParsedArgs,
-    response::ReadResponse,
     table::{columns, row},
 };
 
@@ -59,7 +58,8 @@ pub(super) const SERVICES: CliCommand = CliCommand {
 };
 
 fn datacenters(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let list: Vec<String> = fetch(call, "/v1/catalog/datacenters", &[], "datacenters")?;
+    let list: Vec<String> =
+        call.get_json("/v1/catalog/datacenters", &[], "Error listing datacenters")?;
     if call.wants_json()? { call.print_json(&json!(list)) } else { call.print(list.join("\n")) }
 }
 
@@ -72,11 +72,11 @@ fn nodes(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let filter = call.filter()?;
     let mut query = query(args, filter.as_deref());
     query.extend(args.value("near").map(|node| ("near", node)));
+    let failed = "Error listing nodes";
     if call.wants_json()? {
-        let all: Value = fetch(call, &path, &query, "nodes")?;
-        return call.print_json(&all);
+        return call.print_json(&call.get_json(&path, &query, failed)?);
     }
-    let mut list: Vec<Node> = fetch(call, &path, &query, "nodes")?;
+    let mut list: Vec<Node> = call.get_json(&path, &query, failed)?;
     // A node with several instances of a service is returned several times.
     let mut seen = BTreeSet::new();
     list.retain(|it| seen.insert(it.name.clone()));
@@ -84,8 +84,7 @@ fn nodes(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         list.sort_by(|a, b| a.name.cmp(&b.name));
     }
     if list.is_empty() {
-        writeln!(call.io.err, "No nodes match the given query - try expanding your search.")?;
-        return Ok(());
+        return print_no_match(call, "nodes");
     }
     let detailed = args.is_set("detailed");
     let mut rows = vec![if detailed {
@@ -109,11 +108,12 @@ fn services(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let args = call.args;
     let filter = call.filter()?;
     let query = query(args, filter.as_deref());
+    let failed = "Error listing services";
     let list: BTreeMap<String, Vec<String>> = match args.value("node") {
-        None => fetch(call, "/v1/catalog/services", &query, "services")?,
+        None => call.get_json("/v1/catalog/services", &query, failed)?,
         Some(node) => {
             let path = format!("/v1/catalog/node/{node}");
-            let node: Option<NodeWithServices> = fetch(call, &path, &query, "services")?;
+            let node: Option<NodeWithServices> = call.get_json(&path, &query, failed)?;
             services_on_node(&node.unwrap_or_default())
         }
     };
@@ -128,10 +128,13 @@ fn services(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         })
         .collect();
     if rows.is_empty() {
-        writeln!(call.io.err, "No services match the given query - try expanding your search.")?;
-        return Ok(());
+        return print_no_match(call, "services");
     }
     call.show(columns(&rows))
+}
+
+fn print_no_match(call: &mut Invocation<'_>, kind: &str) -> anyhow::Result<()> {
+    Ok(writeln!(call.io.err, "No {kind} match the given query - try expanding your search.")?)
 }
 
 fn query<'a>(args: &'a ParsedArgs, filter: Option<&'a str>) -> Vec<(&'static str, &'a str)> {
@@ -151,15 +154,6 @@ fn services_on_node(node: &NodeWithServices) -> BTreeMap<String, Vec<String>> {
         }
     }
     list
-}
-
-fn fetch<T: serde::de::DeserializeOwned>(
-    call: &Invocation<'_>,
-    path: &str,
-    query: &[(&str, &str)],
-    subject: &str,
-) -> anyhow::Result<T> {
-    call.client()?.get(path, query).read_json(format!("Error listing {subject}"))
 }
 
 fn format_pairs(pairs: &BTreeMap<String, String>) -> String {

@@ -109,10 +109,8 @@ pub(super) const READ: CliCommand = CliCommand {
 fn read(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let kind = call.required_flag("kind")?;
     let name = call.required_flag("name")?;
-    let entry: Value = call
-        .client()?
-        .get(&format!("/v1/config/{kind}/{name}"), &[])
-        .read_json(format!("Error reading config entry {kind}/{name}"))?;
+    let failed = format!("Error reading config entry {kind}/{name}");
+    let entry: Value = call.get_json(&format!("/v1/config/{kind}/{name}"), &[], failed)?;
     call.print_indented(&entry, JSON_INDENT)
 }
 
@@ -130,10 +128,9 @@ fn list(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let kind = call.required_flag("kind")?;
     let filter = call.filter()?;
     let query = filter.as_deref().map(|filter| ("filter", filter));
-    let entries: Vec<Value> = call
-        .client()?
-        .get(&format!("/v1/config/{kind}"), query.as_slice())
-        .read_json(format!("Error listing config entries of {kind}"))?;
+    let failed = format!("Error listing config entries of {kind}");
+    let entries: Vec<Value> =
+        call.get_json(&format!("/v1/config/{kind}"), query.as_slice(), failed)?;
     for entry in entries {
         call.print(text_field(&entry, "name"))?;
     }
@@ -192,13 +189,10 @@ fn kind_and_name(call: &mut Invocation<'_>) -> anyhow::Result<(String, String)> 
 
 /// Reads an entry in HCL or JSON from a file, or from standard input for `-`.
 fn read_entry(call: &mut Invocation<'_>, path: &str) -> anyhow::Result<Value> {
+    let failed = |error| anyhow!("Failed to load {path}: {}", go_error_text(&error));
     let (name, data) = match path {
         "-" => ("stdin", call.read_data(path)?),
-        path => (
-            path,
-            fs::read(path)
-                .map_err(|error| anyhow!("Failed to load {path}: {}", go_error_text(&error)))?,
-        ),
+        path => (path, fs::read(path).map_err(failed)?),
     };
     let body = text::decode_lossy(data);
     let is_resource = body.lines().any(|line| line.starts_with("apiVersion:"));

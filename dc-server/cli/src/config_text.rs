@@ -202,20 +202,21 @@ pub fn read(
             path: path.to_owned(),
             message: error.to_string(),
         };
-        if fs::metadata(path).map_err(|e| failed(path, e))?.is_dir() {
-            for file in config_files(path, format).map_err(|e| failed(path, e))? {
-                texts.push(read_file(&file, format).map_err(|e| failed(&file, e))?);
-            }
-        } else {
-            texts.push(read_file(path, format).map_err(|e| failed(path, e))?);
+        for file in config_files(path, format).map_err(|error| failed(path, error))? {
+            texts.push(read_file(&file, format).map_err(|error| failed(&file, error))?);
         }
     }
     Ok(texts)
 }
 
-fn config_files(dir: &Path, format: Option<ConfigFormat>) -> io::Result<Vec<PathBuf>> {
+/// Returns the configuration files in a directory, or the path itself if it is no directory.
+fn config_files(path: &Path, format: Option<ConfigFormat>) -> io::Result<Vec<PathBuf>> {
+    if !fs::metadata(path)?.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+
     let mut files = Vec::new();
-    for entry in fs::read_dir(dir)? {
+    for entry in fs::read_dir(path)? {
         let path = entry?.path();
         let is_config = format.is_some() || ConfigFormat::from_path(&path).is_some();
         if is_config && fs::metadata(&path).is_ok_and(|m| m.is_file()) {
@@ -232,11 +233,8 @@ fn read_file(path: &Path, format: Option<ConfigFormat>) -> io::Result<SourceText
     if bytes.len() as u64 > FILE_LEN_MAX {
         return Err(io::Error::other(format!("the file is larger than {FILE_LEN_MAX} bytes")));
     }
-    let body = text::decode_lossy(bytes);
-    let format = format
-        .or_else(|| ConfigFormat::from_path(path))
-        .unwrap_or_else(|| ConfigFormat::detect(&body));
-    Ok(SourceText { name: path.display().to_string(), format, body })
+    let text = SourceText::new(&path.display().to_string(), text::decode_lossy(bytes));
+    Ok(SourceText { format: format.unwrap_or(text.format), ..text })
 }
 
 #[cfg(test)]

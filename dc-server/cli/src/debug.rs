@@ -87,9 +87,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     ] {
         call.print(format!("    {name:>13}: '{value}'"))?;
     }
-    let capture = Capture::new(&agent, &dir);
-    runtime.block_on(capture.run(&options))?;
-    let errors = capture.into_errors();
+    let errors = runtime.block_on(Capture::new(&agent, &dir, &options).run())?;
     for error in &errors {
         writeln!(call.io.err, "Not captured: {error}")?;
     }

@@ -93,7 +93,7 @@ fn duration_flag(call: &Invocation<'_>, name: &str, default: Duration) -> anyhow
 
 /// Reads what to run from the arguments or from standard input.
 fn spec(call: &mut Invocation<'_>, wait: Duration) -> anyhow::Result<JobSpec> {
-    let has_shell = call.args.value("shell") != Some("false");
+    let has_shell = call.shell().is_some();
     let args = call.args.positional.clone();
     let wait = u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX);
     let spec = JobSpec { wait, ..JobSpec::default() };
@@ -126,10 +126,10 @@ fn run_job(
     call.exit_code = 1;
     job.write(spec)?;
     if is_verbose {
-        call.print(format!("Created remote execution session: {}", job.session()))?;
+        call.print(format!("Created remote execution session: {}", job.keys.session))?;
         call.print("Uploaded remote execution spec")?;
     }
-    if job.pause(replication_wait) == Completion::Interrupted {
+    if job.client.pause(replication_wait) == Completion::Interrupted {
         return Ok(());
     }
     let event_id = job.fire(&call.args.parameters(&["node", "service", "tag"]))?;

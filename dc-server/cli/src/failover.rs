@@ -90,10 +90,8 @@ fn permit_return(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 fn permit_everywhere(call: &mut Invocation<'_>, service: Option<String>) -> anyhow::Result<()> {
     let end = service.as_ref().map(|service| format!("/{service}")).unwrap_or_default();
     let mut client = call.client()?;
-    let all = client.get("/v1/catalog/datacenters", &[]);
-    let all: Vec<String> = all.read_json("Error retrieving the datacenters")?;
     let mut is_away = false;
-    for dc in all {
+    for dc in datacenters(&mut client)? {
         let answer =
             client.put(&format!("/v1/federation/failover/return{end}"), &[("dc", &dc)], "");
         match answer.read_success(format!("Error returning the lookups of {dc}")) {
@@ -113,6 +111,10 @@ fn permit_everywhere(call: &mut Invocation<'_>, service: Option<String>) -> anyh
         Some(service) if !is_away => check_name(&mut client, &service),
         _ => Ok(()),
     }
+}
+
+fn datacenters(client: &mut ApiClient) -> anyhow::Result<Vec<String>> {
+    client.get("/v1/catalog/datacenters", &[]).read_json("Error retrieving the datacenters")
 }
 
 /// Like [`require_service`]. A token may permit a return without permitting the report, so a failed read is no error.
@@ -185,9 +187,7 @@ const INCOMPLETE: u8 = 3;
 fn explain(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
     let losses: Vec<String> = match call.args.value("lose") {
-        Some("*") => client
-            .get("/v1/catalog/datacenters", &[])
-            .read_json("Error retrieving the datacenters")?,
+        Some("*") => datacenters(&mut client)?,
         lost => vec![lost.unwrap_or_default().to_owned()],
     };
     let mut reports = Vec::new();
@@ -229,8 +229,7 @@ fn fetch_report(
     client: &mut ApiClient,
     parameters: &[(&str, &str)],
 ) -> anyhow::Result<(FailoverReport, Value)> {
-    let mut query = parameters.to_vec();
-    query.extend(call.args.parameters(&["service", "overload"]));
+    let query = [parameters, &call.args.parameters(&["service", "overload"])].concat();
     client.get("/v1/federation/failover", &query).read_with_json("Error explaining the failover")
 }
 
@@ -243,9 +242,7 @@ fn format_report(report: &FailoverReport, is_forecast: bool) -> Document {
         lost => format!("Current state, without the lost datacenters ({}):", lost.join(", ")),
     };
     let mut rows = vec![row(["Service", "Callers", "Now", "Then", "Outcome"])];
-    for service in &report.services {
-        rows.extend(service_rows(service));
-    }
+    rows.extend(report.services.iter().flat_map(service_rows));
     let mut text = match rows.len() {
         1 => Document::from(title) + "\n\nNo services to report.",
         _ => Document::from(title) + "\n\n" + columns(&rows),
@@ -287,13 +284,8 @@ fn size_rows(report: &FailoverReport) -> Vec<Vec<String>> {
 fn service_rows(service: &ServiceReport) -> Vec<Vec<String>> {
     let name = &*service.service;
     if service.callers.is_empty() {
-        return vec![row([
-            name,
-            EMPTY_CELL,
-            EMPTY_CELL,
-            EMPTY_CELL,
-            "unavailable: no instances in other datacenters",
-        ])];
+        let outcome = "unavailable: no instances in other datacenters";
+        return vec![row([name, EMPTY_CELL, EMPTY_CELL, EMPTY_CELL, outcome])];
     }
     let load = service.load.filter(|_| service.outcome == LookupOutcome::Overloaded);
     let load = load.map_or(String::new(), |load| format!(", overloaded ({load:.1} times)"));
@@ -301,9 +293,8 @@ fn service_rows(service: &ServiceReport) -> Vec<Vec<String>> {
         let is_served = matches!(outcome, LookupOutcome::Own | LookupOutcome::Elsewhere);
         let load = if is_served { &*load } else { "" };
         let failed = answers.failed_paths.iter();
-        let failed =
-            Vec::from_iter(failed.map(|path| format!(", cannot reach {}", path.datacenter)))
-                .concat();
+        let failed: String =
+            failed.map(|path| format!(", cannot reach {}", path.datacenter)).collect();
         row([
             &lookup_name(name, &answers.lookup),
             datacenter.as_str(),

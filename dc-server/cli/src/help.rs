@@ -5,7 +5,9 @@
 
 use std::{collections::BTreeMap, io, io::Write};
 
-use super::{CliCommand, CommandRunner, GROUPS, Io, StartContext, find_command, flags};
+use super::{
+    CliCommand, CommandRunner, GROUPS, Io, StartContext, find_command, flags, starts_with,
+};
 use crate::api_client;
 
 /// Exit code for unknown commands, as in shells.
@@ -18,6 +20,19 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("connect redirect-traffic", "there is no transparent proxy; define upstreams"),
     ("peering", "join the servers of the datacenters with join -wan"),
 ];
+
+/// The headings in the help of the program with their commands, the main uses first. All other commands follow below
+/// [`LAST_HEADING`].
+const TASKS: &[(&str, &[&str])] = &[
+    ("Run an agent", &["agent", "validate", "reload", "members", "join", "leave"]),
+    ("See and plan failover", &["status", "federation", "failover"]),
+    ("Test with drills and topologies", &["drill", "topology", "demo-service"]),
+    ("Set up a federation", &["setup", "gateway", "import"]),
+    ("Read and write data", &["catalog", "services", "config", "kv", "lock", "event", "watch"]),
+    ("Service mesh", &["connect", "intention"]),
+    ("Security", &["acl", "login", "logout", "tls", "keygen", "keyring"]),
+];
+const LAST_HEADING: &str = "Operations";
 
 /// Handles a command line that does not start with a command: a group, or an unknown name.
 pub(super) fn without_command(
@@ -79,11 +94,6 @@ fn find_group(args: &[String]) -> Option<&'static str> {
     groups.max_by_key(|group| group.len())
 }
 
-fn starts_with(args: &[String], command: &str) -> bool {
-    let mut args = args.iter();
-    command.split(' ').all(|word| args.next().is_some_and(|arg| arg == word))
-}
-
 /// Returns the commands and groups directly below a group, or at the top level, with their
 /// descriptions.
 fn subcommands(start: &StartContext, group: Option<&str>) -> BTreeMap<&'static str, &'static str> {
@@ -104,9 +114,7 @@ pub(super) fn for_arguments(start: &StartContext, args: &[String]) -> String {
     if let Some((command, len)) = find_command(start, args) {
         return match command.run {
             CommandRunner::OneShot(_) => self::command(command, &start.program),
-            CommandRunner::LongRunning(long) | CommandRunner::LongRunningSingleThread(long) => {
-                (long.help)(&args[len..])
-            }
+            CommandRunner::LongRunning { help, .. } => help(&args[len..]),
         };
     }
     find_group(args).map_or_else(|| self::program(start), |group| self::group(group, start))
@@ -114,12 +122,20 @@ pub(super) fn for_arguments(start: &StartContext, args: &[String]) -> String {
 
 /// Returns the help of the program.
 pub(super) fn program(start: &StartContext) -> String {
-    let program = &start.program;
-    let mut text = format!(
-        "Usage: {program} [--version] [--help] <command> [<args>]\n\nAvailable commands are:\n"
-    );
-    for (name, about) in subcommands(start, None) {
-        text.push_str(&format!("    {name:<14} {about}\n"));
+    let mut rest = subcommands(start, None);
+    let mut sections = Vec::new();
+    for (heading, names) in TASKS {
+        let commands = names.iter().filter_map(|name| rest.remove_entry(name));
+        sections.push((*heading, Vec::from_iter(commands)));
+    }
+    sections.push((LAST_HEADING, Vec::from_iter(rest)));
+
+    let mut text = format!("Usage: {} [--version] [--help] <command> [<args>]\n", start.program);
+    for (heading, commands) in sections {
+        text.push_str(&format!("\n{heading}:\n"));
+        for (name, about) in commands {
+            text.push_str(&format!("    {name:<14} {about}\n"));
+        }
     }
     text
 }

@@ -36,7 +36,7 @@ use self::{
     cluster::Cluster,
     decision::ConflictPolicy,
     locks::Locks,
-    transfer::{Transfer, TransferMode},
+    transfer::{Transfer, TransferMode, TransferResult},
 };
 use crate::{
     ArgumentCount, CliCommand, Invocation, api_client::ApiClient, flags::ParsedArgs, usage_error,
@@ -139,7 +139,9 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         }
         runtime.block_on(follow::run(call, &mut transfer))?
     } else {
-        runtime.block_on(transfer.copy_all())?
+        let mut result = TransferResult::default();
+        runtime.block_on(transfer.settle(&mut result))?;
+        result
     };
     let is_complete = match (mode, call.args.is_set("verify")) {
         (TransferMode::DryRun, true) => {

@@ -70,10 +70,8 @@ fn is_allowed(call: &Invocation<'_>) -> anyhow::Result<bool> {
     for name in ["path", "method", "header"] {
         query.extend(call.args.values(name).map(|value| (name, value)));
     }
-    let check: IntentionCheck = call
-        .client()?
-        .get(&format!("{INTENTIONS}/check"), &query)
-        .read_json("Error checking the connection")?;
+    let check: IntentionCheck =
+        call.get_json(&format!("{INTENTIONS}/check"), &query, "Error checking the connection")?;
     Ok(check.allowed)
 }
 
@@ -108,21 +106,20 @@ pub(super) const GET: CliCommand = CliCommand {
 
 fn get(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let intention = find(&mut call.client()?, &call.args.positional)?;
-    let mut fields = vec![
-        ("Source".to_owned(), source(&intention)),
-        ("Destination".to_owned(), destination(&intention)),
-        ("Action".to_owned(), effect(&intention)),
+    let mut rows = vec![
+        row(["Source:", &source(&intention)]),
+        row(["Destination:", &destination(&intention)]),
+        row(["Action:", &effect(&intention)]),
     ];
-    for (name, value) in [("ID", &intention.id), ("Description", &intention.description)] {
+    for (label, value) in [("ID:", &intention.id), ("Description:", &intention.description)] {
         if !value.is_empty() {
-            fields.push((name.to_owned(), value.to_string()));
+            rows.push(row([label, value]));
         }
     }
     let meta = intention.meta.iter().flatten();
-    fields.extend(meta.map(|(key, value)| (format!("Meta[{key}]"), value.to_string())));
-    fields.extend(rfc_850(&intention.created_at).map(|time| ("Created At".to_owned(), time)));
-    let rows = fields.iter().map(|(name, value)| row([&format!("{name}:"), value]));
-    call.show(table::columns(&rows.collect::<Vec<_>>()))
+    rows.extend(meta.map(|(key, value)| row([&format!("Meta[{key}]:"), value])));
+    rows.extend(rfc_850(&intention.created_at).map(|time| row(["Created At:", &time])));
+    call.show(table::columns(&rows))
 }
 
 /// Formats a time as Consul does; `None` if it is unknown.
@@ -147,10 +144,8 @@ pub(super) const LIST: CliCommand = CliCommand {
 fn list_all(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let filter = call.filter()?;
     let query = filter.as_deref().map(|filter| ("filter", filter));
-    let intentions: Vec<Intention> = call
-        .client()?
-        .get(INTENTIONS, query.as_slice())
-        .read_json("Failed to retrieve the intentions list")?;
+    let intentions: Vec<Intention> =
+        call.get_json(INTENTIONS, query.as_slice(), "Failed to retrieve the intentions list")?;
     if intentions.is_empty() {
         call.exit_code = EMPTY_LIST;
         return Ok(writeln!(call.io.err, "There are no intentions.")?);
@@ -191,10 +186,9 @@ fn list_matching(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         "Error: only one of -source or -destination may be specified"
     );
     let side = if is_source { "source" } else { "destination" };
-    let matches: BTreeMap<String, Option<Vec<Intention>>> = call
-        .client()?
-        .get(&format!("{INTENTIONS}/match"), &[("by", side), ("name", name)])
-        .read_json("Error matching the connection")?;
+    let query = [("by", side), ("name", name)];
+    let matches: BTreeMap<String, Option<Vec<Intention>>> =
+        call.get_json(&format!("{INTENTIONS}/match"), &query, "Error matching the connection")?;
     matches.values().flatten().flatten().try_for_each(|intention| {
         call.print(summary(&source(intention), &destination(intention), &effect(intention)))
     })

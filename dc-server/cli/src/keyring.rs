@@ -36,11 +36,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let lists = call.args.switches(&["list", "list-primary"]);
     let changes = call.args.parameters(&["install", "use", "remove"]);
     let mut query = call.args.parameters(&["relay-factor"]);
-    if call.args.is_set("local-only") {
-        query.push(("local-only", "true"));
-    }
-    if call.args.is_set("force") {
-        query.push(("force", "true"));
+    for (name, _) in call.args.switches(&["local-only", "force"]) {
+        query.push((name, "true"));
     }
     match (&lists[..], &changes[..]) {
         ([(list, _)], []) => print_keys(call, list, &query),
@@ -57,7 +54,7 @@ fn print_keys(call: &mut Invocation<'_>, list: &str, query: &[(&str, &str)]) -> 
     let is_primary = list == "list-primary";
     let kind = if is_primary { "primary " } else { "" };
     call.print(format!("==> Gathering installed {kind}encryption keys..."))?;
-    let pools: Vec<PoolKeys> = call.client()?.get(PATH, query).read_json("error")?;
+    let pools: Vec<PoolKeys> = call.get_json(PATH, query, "error")?;
     for pool in pools {
         let segment = match pool.segment.as_str() {
             "" => String::new(),

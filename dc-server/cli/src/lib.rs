@@ -51,6 +51,7 @@ mod login;
 mod maint;
 mod members;
 mod operator;
+mod program;
 mod rtt;
 mod runtime;
 mod services;
@@ -60,7 +61,7 @@ mod watch;
 use std::{
     collections::BTreeMap,
     ffi::{OsStr, OsString},
-    future::Future,
+    fmt::Display,
     io::{self, Read, Write},
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
@@ -72,7 +73,7 @@ use std::{
 use anyhow::{Context, anyhow, bail};
 use host::log::escape::escape;
 use primitives::text;
-use serde::Serialize;
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Serializer, Value, ser::PrettyFormatter};
 use tokio::runtime::Builder;
 
@@ -80,6 +81,7 @@ use self::{
     document::Document,
     flags::{ArgumentCount, Flag, FlagError, ParsedArgs},
     output::Output,
+    response::ReadResponse,
     terminal::Terminal,
 };
 use crate::api_client::ApiClient;
@@ -213,9 +215,8 @@ pub struct CliCommand {
 }
 
 impl CliCommand {
-    /// Creates a command that calls an agent about itself. The fields for the help are empty; by default, it has
-    /// neither own flags nor positional arguments.
-    pub const fn for_agent(run: RunCommand) -> Self {
+    /// The fields for the help are empty; by default, a command has neither own flags nor positional arguments.
+    const fn new(api: Api, run: CommandRunner) -> Self {
         Self {
             name: "",
             about: "",
@@ -224,19 +225,24 @@ impl CliCommand {
             data_from: None,
             help: "",
             flags: Vec::new,
-            api: Api::Agent,
-            run: CommandRunner::OneShot(run),
+            api,
+            run,
         }
+    }
+
+    /// Creates a command that calls an agent about itself.
+    pub const fn for_agent(run: RunCommand) -> Self {
+        Self::new(Api::Agent, CommandRunner::OneShot(run))
     }
 
     /// Same for a command that calls an agent about a datacenter.
     pub const fn for_datacenter(run: RunCommand) -> Self {
-        Self { api: Api::Datacenter, ..Self::for_agent(run) }
+        Self::new(Api::Datacenter, CommandRunner::OneShot(run))
     }
 
     /// Same for a command that does not call the API.
     pub const fn local(run: RunCommand) -> Self {
-        Self { api: Api::None, ..Self::for_agent(run) }
+        Self::new(Api::None, CommandRunner::OneShot(run))
     }
 
     /// Creates a long-running command that uses all cores.
@@ -246,33 +252,19 @@ impl CliCommand {
         help: fn(&[String]) -> String,
         run: fn(Vec<String>, StartContext) -> CommandFuture,
     ) -> Self {
-        let run = CommandRunner::LongRunning(LongRunning { help, run });
-        let flags = Vec::new as fn() -> Vec<Flag>;
-        let arguments = ArgumentCount::None;
-        Self {
-            name,
-            about,
-            usage: "",
-            arguments,
-            data_from: None,
-            help: "",
-            flags,
-            api: Api::None,
-            run,
-        }
+        let run = CommandRunner::LongRunning { help, run, runtime: Builder::new_multi_thread };
+        Self { name, about, ..Self::new(Api::None, run) }
     }
 
-    /// Creates a long-running command that uses one thread.
+    /// Creates a long-running command that uses one thread, which has lower latency.
     pub const fn long_running_single_thread(
         name: &'static str,
         about: &'static str,
         help: fn(&[String]) -> String,
         run: fn(Vec<String>, StartContext) -> CommandFuture,
     ) -> Self {
-        Self {
-            run: CommandRunner::LongRunningSingleThread(LongRunning { help, run }),
-            ..Self::long_running(name, about, help, run)
-        }
+        let run = CommandRunner::LongRunning { help, run, runtime: Builder::new_current_thread };
+        Self { name, about, ..Self::new(Api::None, run) }
     }
 }
 
@@ -297,19 +289,14 @@ pub type CommandFuture = Pin<Box<dyn Future<Output = anyhow::Result<ExitCode>>>>
 pub enum CommandRunner {
     /// Runs synchronously with parsed flags.
     OneShot(RunCommand),
-    /// Runs on a multi-threaded runtime.
-    LongRunning(LongRunning),
-    /// Same on a single-threaded runtime, which has lower latency.
-    LongRunningSingleThread(LongRunning),
-}
-
-/// Long-running command, which parses its own arguments.
-#[derive(Debug, Clone, Copy)]
-pub struct LongRunning {
-    /// Returns the help. The arguments can name a subcommand.
-    help: fn(&[String]) -> String,
-    /// Receives the arguments after the name of the command.
-    run: fn(Vec<String>, StartContext) -> CommandFuture,
+    /// Parses its own arguments, and runs on an async runtime.
+    LongRunning {
+        /// Returns the help. The arguments can name a subcommand.
+        help: fn(&[String]) -> String,
+        /// Receives the arguments after the name of the command.
+        run: fn(Vec<String>, StartContext) -> CommandFuture,
+        runtime: fn() -> Builder,
+    },
 }
 
 /// Standard streams of a command.
@@ -326,7 +313,7 @@ impl<'a> Io<'a> {
 
     /// Sets the terminal that shows standard output; `None` for a pipe or a file.
     pub fn on_terminal(mut self, terminal: Option<Terminal>) -> Self {
-        self.out.set_terminal(terminal);
+        self.out.terminal = terminal;
         self
     }
 }
@@ -377,6 +364,27 @@ impl<'a> Invocation<'a> {
     /// Creates an API client from flags and environment variables.
     pub fn client(&self) -> anyhow::Result<ApiClient> {
         ApiClient::new(self.args, self.env)
+    }
+
+    /// Sends the only request of a command, and parses the response. An error begins with `failed`.
+    fn get_json<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: &[(&str, &str)],
+        failed: impl Display,
+    ) -> anyhow::Result<T> {
+        self.client()?.get(path, query).read_json(failed)
+    }
+
+    /// Returns the path in the argument `FILE`.
+    pub fn file_argument(&self) -> anyhow::Result<PathBuf> {
+        Ok(self.working_dir.join(self.required_argument("FILE")?))
+    }
+
+    /// Returns the shell for programs; `None` with `-shell=false`.
+    fn shell(&self) -> Option<&'a str> {
+        let shell = self.env.get("SHELL").filter(|shell| !shell.is_empty());
+        (self.args.value("shell") != Some("false")).then(|| shell.map_or("/bin/sh", String::as_str))
     }
 
     /// Prints a line to standard output.
@@ -531,20 +539,18 @@ fn dispatch(start: &StartContext, io: &mut Io<'_>) -> anyhow::Result<ExitCode> {
         return Ok(help::without_command(start, &words, io)?.into());
     };
     let args = &start.args[len..];
-    let (builder, run) = match command.run {
-        CommandRunner::LongRunning(command) => (Builder::new_multi_thread(), command.run),
-        CommandRunner::LongRunningSingleThread(command) => {
-            (Builder::new_current_thread(), command.run)
-        }
+    match command.run {
         CommandRunner::OneShot(run) => {
-            return run_one_shot(command, run, args, start, io).map(ExitCode::from);
+            run_one_shot(command, run, args, start, io).map(ExitCode::from)
         }
-    };
-    require_utf8(args)?;
-    let runtime = runtime::start(builder)?;
-    let outcome = runtime.block_on(run(as_text(args), start.clone()));
-    runtime.shutdown_timeout(THREAD_SHUTDOWN_TIMEOUT);
-    outcome
+        CommandRunner::LongRunning { run, runtime, .. } => {
+            require_utf8(args)?;
+            let runtime = runtime::start(runtime())?;
+            let outcome = runtime.block_on(run(as_text(args), start.clone()));
+            runtime.shutdown_timeout(THREAD_SHUTDOWN_TIMEOUT);
+            outcome
+        }
+    }
 }
 
 fn run_one_shot(
@@ -577,7 +583,7 @@ fn run_one_shot(
     let (text_args, data) = raw_args.split_at(raw_args.len() - data_len);
     require_utf8(text_args)?;
 
-    let terminal = io.out.terminal();
+    let terminal = io.out.terminal;
     let mut call = Invocation {
         program: &start.program,
         args: &args,
@@ -591,8 +597,7 @@ fn run_one_shot(
     let outcome = run(&mut call);
     call.io.out.end_progress()?;
     call.io.out.flush()?;
-    let outcome = outcome.map(|()| call.exit_code);
-    match outcome {
+    match outcome.map(|()| call.exit_code) {
         Err(error) if error.is::<UsageError>() => {
             write!(io.err, "{error}\n\n{}", help::usage(command, &start.program))?;
             Ok(1)
@@ -619,18 +624,20 @@ fn require_utf8(args: &[OsString]) -> anyhow::Result<()> {
 
 impl StartContext {
     pub fn all_commands(&self) -> impl Iterator<Item = &'static CliCommand> + use<> {
-        COMMANDS.iter().chain(self.commands).copied().chain(acl::commands())
+        COMMANDS.iter().chain(self.commands).copied().chain(acl::COMMANDS.into_iter().flatten())
     }
 }
 
 /// Finds the command by the first arguments, and returns it with the number of words in its name.
 fn find_command(start: &StartContext, args: &[String]) -> Option<(&'static CliCommand, usize)> {
-    start.all_commands().find_map(|command| {
-        let name: Vec<&str> = command.name.split(' ').collect();
-        let matches =
-            args.len() >= name.len() && args.iter().zip(&name).all(|(arg, word)| arg == word);
-        matches.then_some((command, name.len()))
-    })
+    let command = start.all_commands().find(|command| starts_with(args, command.name))?;
+    Some((command, command.name.split(' ').count()))
+}
+
+/// Tells whether the first arguments are the words of a command or a group.
+fn starts_with(args: &[String], name: &str) -> bool {
+    let mut args = args.iter();
+    name.split(' ').all(|word| args.next().is_some_and(|arg| arg == word))
 }
 
 /// Indentation of most JSON that Consul prints.

@@ -75,8 +75,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
         return runtime.block_on(watchdog::run(processes.parse()?));
     }
-    let shell = call.env.get("SHELL").filter(|shell| !shell.is_empty());
-    let job = job(call, shell.map_or("/bin/sh", String::as_str))?;
+    let job = job(call)?;
     // Accepted as in Consul. Outdated answers would be useless here.
     let client = ApiClient::new(&call.args.without(&["stale"]), call.env)?;
     let (runtime, agent) = client.into_parts();
@@ -87,7 +86,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn job(call: &Invocation<'_>, shell: &str) -> anyhow::Result<LockJob> {
+fn job(call: &Invocation<'_>) -> anyhow::Result<LockJob> {
     let args = call.args;
     let limit = args.number::<i64>("n")?.unwrap_or(1);
     let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
@@ -114,7 +113,7 @@ fn job(call: &Invocation<'_>, shell: &str) -> anyhow::Result<LockJob> {
         keys: LockKeys::new(prefix, limit),
         program: ProgramSpec {
             args: call.data.to_vec(),
-            shell: (args.value("shell") != Some("false")).then(|| shell.to_owned()),
+            shell: call.shell().map(str::to_owned),
             pass_stdin: args.is_set("pass-stdin"),
         },
         session_name,

@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use anyhow::Context;
 use api::rpc::span::ENDED_SPANS;
 use host::log::{
     file::LogFileConfig,
@@ -55,6 +56,12 @@ impl LogOptions {
     pub fn without_file(level: tracing::Level, json: bool) -> Self {
         Self { level, json, file: None, file_only: false }
     }
+}
+
+/// Parses the value of a flag such as `-log-level`.
+pub fn parse_level(name: &str) -> anyhow::Result<Severity> {
+    let unknown = || format!("unknown level {name:?}: use trace, debug, info, warn or err");
+    host::log::parse_level(name).with_context(unknown)
 }
 
 /// Maximum time to flush each output at exit.
@@ -179,9 +186,8 @@ pub fn start_with_syslog(
 }
 
 fn open_file(config: &LogFileConfig) -> anyhow::Result<NonBlockingOutput> {
-    let file = OutputTarget::file(config.clone()).map_err(|error| {
-        anyhow::anyhow!("cannot open the log file {}: {error}", config.path.display())
-    })?;
+    let failed = || format!("cannot open the log file {}", config.path.display());
+    let file = OutputTarget::file(config.clone()).with_context(failed)?;
     Ok(NonBlockingOutput::start(file)?)
 }
 

@@ -1,10 +1,6 @@
 //! `login` and `logout`: exchange a token of another system for an ACL token, and delete it.
 
-use std::{
-    fs,
-    io::{self, Write},
-    path::Path,
-};
+use std::{fs, io::Write, path::Path};
 
 use answers::access::TokenSecret;
 use anyhow::{Context, bail, ensure};
@@ -53,14 +49,16 @@ fn login(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let meta = call.metadata()?;
     let bearer = client::token::read_file(bearer_file)?;
     // If the file could only be written after the login, an error would leave an unused token.
-    let created = create_sink(&sink).with_context(|| format!("cannot write {}", sink.display()))?;
+    let failed = || format!("cannot write {}", sink.display());
+    let mut created = create_sink(&sink).with_context(failed)?;
     let body = json!({ "AuthMethod": method, "BearerToken": bearer, "Meta": meta });
     // The environment variables may refer to the file that this command writes.
     let token: TokenSecret = ApiClient::anonymous(call.args, call.env)?
         .post("/v1/acl/login", body.to_string())
         .read_json("Error logging in")?;
-    write_sink(created, &token.secret_id)
-        .with_context(|| format!("cannot write {}", sink.display()))
+    // Replaces the final file atomically, because other programs may read it.
+    created.write_all(token.secret_id.as_bytes()).with_context(failed)?;
+    created.publish().with_context(failed)
 }
 
 fn logout(call: &mut Invocation<'_>) -> anyhow::Result<()> {
@@ -78,12 +76,6 @@ fn create_sink(path: &Path) -> anyhow::Result<NewFile> {
         fs::create_dir_all(directory)?;
     }
     Ok(NewFile::create(path, PRIVATE_FILE_MODE)?)
-}
-
-/// Replaces the final file atomically, because other programs may read it.
-fn write_sink(mut created: NewFile, secret: &str) -> io::Result<()> {
-    created.write_all(secret.as_bytes())?;
-    created.publish()
 }
 
 fn required_flag<'a>(call: &Invocation<'a>, flag: &str) -> anyhow::Result<&'a str> {

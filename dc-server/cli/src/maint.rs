@@ -55,7 +55,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 /// Lists what is in maintenance mode.
 fn show(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let checks: BTreeMap<String, Check> =
-        call.client()?.get("/v1/agent/checks", &[]).read_json("Error getting checks")?;
+        call.get_json("/v1/agent/checks", &[], "Error getting checks")?;
     for check in checks.values().filter(|check| check.kind == "maintenance") {
         let (kind, label, id) = match check.service_id.as_str() {
             "" => ("Node", "Name:", check.node.as_str()),

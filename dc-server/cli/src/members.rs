@@ -11,8 +11,7 @@ use topology::MemberStatus;
 use super::{
     CliCommand, FILTER, FORMAT, Invocation,
     document::Document,
-    response::ReadResponse,
-    table::{columns, row},
+    table::{self, columns, row},
 };
 
 /// Exit code if no member matches, as in Consul.
@@ -46,7 +45,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         query.push(("segment", call.args.value("segment").unwrap_or("_all")))
     }
     let mut members: Vec<Member> =
-        call.client()?.get("/v1/agent/members", &query).read_json("Error retrieving members")?;
+        call.get_json("/v1/agent/members", &query, "Error retrieving members")?;
     // An agent always lists at least itself.
     if filter.is_none() && members.is_empty() {
         let hint = if call.args.is_set("wan") {
@@ -104,21 +103,19 @@ fn build(member: &Member) -> &str {
 }
 
 fn standard(members: &[Member]) -> Document {
-    let mut rows =
-        vec![row(["Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Segment"])];
-    for member in members {
-        rows.push(row([
-            &member.name,
-            &address(member),
-            status_name(member),
-            kind(member),
-            build(member),
-            member.tag("vsn"),
-            member.tag("dc"),
-            segment(member),
-        ]));
-    }
-    columns(&rows)
+    table::format(
+        members,
+        &[
+            ("Node", &|member| member.name.clone()),
+            ("Address", &|member| address(member)),
+            ("Status", &|member| status_name(member).to_owned()),
+            ("Type", &|member| kind(member).to_owned()),
+            ("Build", &|member| build(member).to_owned()),
+            ("Protocol", &|member| member.tag("vsn").to_owned()),
+            ("DC", &|member| member.tag("dc").to_owned()),
+            ("Segment", &|member| segment(member).to_owned()),
+        ],
+    )
 }
 
 fn detailed(members: &[Member]) -> Document {

@@ -9,7 +9,8 @@ use crate::{document::Document, terminal::Terminal};
 
 pub struct Output<'a> {
     stream: &'a mut dyn Write,
-    terminal: Option<Terminal>,
+    /// `None` for a pipe or a file.
+    pub terminal: Option<Terminal>,
     /// Whether the last line is a line of progress, which further output erases.
     has_progress: bool,
 }
@@ -17,15 +18,6 @@ pub struct Output<'a> {
 impl<'a> Output<'a> {
     pub fn new(stream: &'a mut dyn Write) -> Self {
         Self { stream, terminal: None, has_progress: false }
-    }
-
-    pub(crate) fn set_terminal(&mut self, terminal: Option<Terminal>) {
-        self.terminal = terminal;
-    }
-
-    /// Returns `None` for a pipe or a file.
-    pub fn terminal(&self) -> Option<Terminal> {
-        self.terminal
     }
 
     /// For the value of a key, and for files.
@@ -82,7 +74,7 @@ mod tests {
     fn written(terminal: Option<Terminal>) -> String {
         let mut stream = Vec::new();
         let mut output = Output::new(&mut stream);
-        output.set_terminal(terminal);
+        output.terminal = terminal;
         output.progress("5s left").unwrap();
         output.write_all(b"done\n").unwrap();
         String::from_utf8(stream).unwrap()

@@ -79,6 +79,11 @@ pub(crate) fn plain(value: &Value) -> String {
     }
 }
 
+/// Formats the values in a list without quotes, separated by commas.
+pub(crate) fn joined(list: &Value) -> String {
+    Vec::from_iter(list.as_array().into_iter().flatten().map(plain)).join(", ")
+}
+
 /// Begins a word with a capital letter, as names in the API do.
 pub(crate) fn capitalized(word: &str) -> String {
     let mut chars = word.chars();

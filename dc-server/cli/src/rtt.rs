@@ -41,7 +41,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         _ => bail!(usage_error("One or two node names must be specified")),
     };
     let (a, b) = if wan {
-        let datacenters = datacenter_coordinates(&mut client)?;
+        let response = client.get("/v1/coordinate/datacenters", &[]);
+        let datacenters: Vec<_> = response.read_json("Error getting coordinates")?;
         (wan_coordinate(&datacenters, &first)?, wan_coordinate(&datacenters, &second)?)
     } else {
         (lan_coordinate(&mut client, &first)?, lan_coordinate(&mut client, &second)?)
@@ -71,10 +72,6 @@ fn lan_coordinate(client: &mut ApiClient, node: &str) -> anyhow::Result<Coordina
         .get(&format!("/v1/coordinate/node/{node}"), &[])
         .read_list("Error getting coordinates")?;
     coordinates.first().map(|entry| entry.coord).with_context(|| no_coordinate(node))
-}
-
-fn datacenter_coordinates(client: &mut ApiClient) -> anyhow::Result<Vec<DatacenterCoordinates>> {
-    client.get("/v1/coordinate/datacenters", &[]).read_json("Error getting coordinates")
 }
 
 /// Returns the coordinate of a server by its name in the WAN pool.

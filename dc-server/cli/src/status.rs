@@ -13,7 +13,8 @@ use hyper::StatusCode;
 use time::OffsetDateTime;
 use tokio::{runtime::Runtime, time::sleep};
 
-use self::format::{answer_width, format_briefly, format_summary};
+pub(crate) use self::format::brief;
+use self::format::{answer_width, format_summary};
 use crate::{
     CliCommand, FORMAT, Invocation, api_client::ApiClient, document::Document,
     response::ReadResponse,
@@ -127,11 +128,6 @@ pub(crate) fn print_findings(
     Ok(())
 }
 
-/// Formats a finding without its effects on callers.
-pub(crate) fn brief(call: &Invocation<'_>, finding: &Finding) -> Document {
-    format_briefly(finding, answer_width(call))
-}
-
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let is_json = call.wants_json()?;
     let (runtime, mut agent) = call.client()?.into_parts();
@@ -145,8 +141,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if is_json {
         return call.print_json(&serde_json::to_value(&summary)?);
     }
-    let document = format_summary(&summary, answer_width(call));
-    call.show(document)
+    call.show(format_summary(&summary, answer_width(call)))
 }
 
 fn exit_code(state: State) -> u8 {

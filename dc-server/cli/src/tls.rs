@@ -48,8 +48,7 @@ pub(super) const CA_CREATE: CliCommand = CliCommand {
 fn create_authority(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let args = call.args;
     let domain = args.value("domain").unwrap_or("consul");
-    let (certificate, key) = file_names(&format!("{domain}-agent-ca"));
-    ensure_new(call.working_dir, [&certificate, &key])?;
+    let (certificate, key) = named_files(call.working_dir, &format!("{domain}-agent-ca"))?;
     let name = args.value("common-name").unwrap_or("Causeway Agent CA");
     let days = days(args, CA_DAYS)?;
     let permitted = permitted_names(args, domain)?;
@@ -110,19 +109,12 @@ pub(super) const CERT_CREATE: CliCommand = CliCommand {
 };
 
 /// Who uses a certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, derive_more::Display)]
 enum CertificateHolder {
+    #[display("{}", _0.as_str())]
     Agent(NodeRole),
+    #[display("cli")]
     Tool,
-}
-
-impl CertificateHolder {
-    fn as_str(self) -> &'static str {
-        match self {
-            CertificateHolder::Agent(role) => role.as_str(),
-            CertificateHolder::Tool => "cli",
-        }
-    }
 }
 
 fn create_certificate(call: &mut Invocation<'_>) -> anyhow::Result<()> {
@@ -152,7 +144,7 @@ fn create_certificate(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         .context("Error reading CA")?;
     let (certificate, key) = match args.value("out") {
         Some(name) => named_files(call.working_dir, name)?,
-        None => free_files(call.working_dir, &format!("{dc}-{}-{domain}", holder.as_str()))?,
+        None => free_files(call.working_dir, &format!("{dc}-{holder}-{domain}"))?,
     };
     let now = OffsetDateTime::now_utc();
     let issued = match holder {
@@ -199,7 +191,9 @@ fn file_names(stem: &str) -> (PathBuf, PathBuf) {
 /// Returns the files with this name, which must not exist.
 fn named_files(dir: &Path, name: &str) -> anyhow::Result<(PathBuf, PathBuf)> {
     let (certificate, key) = file_names(name);
-    ensure_new(dir, [&certificate, &key])?;
+    for file in [&certificate, &key] {
+        ensure!(!dir.join(file).exists(), "{} already exists.", file.display());
+    }
     Ok((certificate, key))
 }
 
@@ -211,14 +205,6 @@ fn free_files(dir: &Path, stem: &str) -> anyhow::Result<(PathBuf, PathBuf)> {
         .with_context(|| {
             format!("there are already {NUMBER_MAX} certificates {stem}-* in this directory")
         })
-}
-
-/// Fails if one of the files exists, before anything is created.
-fn ensure_new(dir: &Path, files: [&Path; 2]) -> anyhow::Result<()> {
-    for file in files {
-        ensure!(!dir.join(file).exists(), "{} already exists.", file.display());
-    }
-    Ok(())
 }
 
 fn days(args: &ParsedArgs, default: u32) -> anyhow::Result<u32> {

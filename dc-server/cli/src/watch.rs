@@ -1,14 +1,12 @@
 //! `watch`: prints a value, or runs a handler whenever it changes.
 
 use std::{
-    ffi::OsStr,
     io::Write,
     process::{Command, Stdio},
 };
 
 use anyhow::{Context, anyhow, ensure};
 use api::watch::{WatchProgress, WatchTarget, definition::read_view};
-use host::programs;
 use hyper::StatusCode;
 use primitives::boolean;
 use serde_json::{Map, Value};
@@ -17,7 +15,10 @@ use super::{
     ArgumentCount, CliCommand, FILTER, Invocation, JSON_INDENT, flags::ParsedArgs,
     response::ReadResponse, usage_error,
 };
-use crate::api_client::ApiClient;
+use crate::{
+    api_client::{ApiClient, Completion},
+    program,
+};
 
 pub(super) const COMMAND: CliCommand = CliCommand {
     name: "watch",
@@ -79,7 +80,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
                 let pause = progress.record_failure();
                 let kind = view.kind();
                 writeln!(call.io.err, "watch of {kind} failed, retrying in {pause:?}: {error:#}")?;
-                if client.pause(pause) == crate::api_client::Completion::Interrupted {
+                if client.pause(pause) == Completion::Interrupted {
                     return Ok(());
                 }
             }
@@ -134,21 +135,7 @@ fn poll(
 fn run_handler(call: &mut Invocation<'_>, index: u64, value: &Value) -> anyhow::Result<()> {
     call.io.out.flush()?;
     let args = call.data;
-    let mut program = match call.args.value("shell") {
-        Some("false") => {
-            let (name, rest) = args.split_first().unwrap_or((&args[0], &[]));
-            let mut program: Command = programs::command(name);
-            program.args(rest);
-            program
-        }
-        _ => {
-            let shell = call.env.get("SHELL").filter(|shell| !shell.is_empty());
-            let mut program: Command = programs::command(shell.map_or("/bin/sh", String::as_str));
-            program.arg("-c").arg(args.join(OsStr::new(" ")));
-            program
-        }
-    };
-    let mut child = program
+    let mut child = program::command::<Command>(call.shell(), args)
         .env("CONSUL_INDEX", index.to_string())
         .stdin(Stdio::piped())
         .spawn()

@@ -26,10 +26,7 @@ use cli::{
 use client::forward_proxy::ForwardProxies;
 use drills::processes::process::{PARENT_PIPE, allow_parent_to_trace, request_parent_death_signal};
 use host::{metrics::MetricsRegistry, process_limits};
-use lan_agent::{
-    agent::process::{self, ProcessHandles, ReloadRequests, ReloadResult},
-    pool,
-};
+use lan_agent::agent::process::{self, ProcessHandles, ReloadRequests, ReloadResult};
 use time::OffsetDateTime;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
@@ -38,14 +35,13 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
-use transport::sockets::KernelSockets;
 use uuid::Uuid;
 
 use self::pid_file::PidFile;
 use crate::{
     commands::{gossip_key, health_check::HealthResponder},
     config::{
-        self, HostInfo, LoadedConfig, agent::addresses::AdvertisedEndpoint,
+        self, AgentConfig, HostInfo, LoadedConfig, agent::addresses::AdvertisedEndpoint,
         environment::EnvironmentSources, flags::ConfigSources,
     },
     data_dir::{self, consul_client, permissions},
@@ -114,7 +110,6 @@ pub(super) async fn run(args: &[String], revision: Revision) -> anyhow::Result<E
         // As in Consul's image, `consul agent` only reads the files that it names.
         sources.environment.config_dir.take_if(|dir| !sources.paths.contains(dir));
     }
-    let variable = |name: &str| env::var_os(name)?.into_string().ok();
     let otel = OtelEnvironment::read(variable);
     sources.fragments.extend(otel.settings);
     let mut loaded = config::load(&sources, &HostInfo::detect())?;
@@ -161,7 +156,7 @@ async fn serve(
         data_dir::check(dir, loaded.agent.role)?;
         consul_client::take_over(dir, OffsetDateTime::now_utc().unix_timestamp())?;
     }
-    let loading = auto_config::load(&mut sources, loaded, Arc::new(KernelSockets));
+    let loading = auto_config::load(&mut sources, loaded);
     let Some(mut loaded) = signals.unless_stopped(loading).await? else { return Ok(()) };
     if !loaded.agent.disable_keyring_file {
         gossip_key::restore(&mut loaded.agent)?;
@@ -173,12 +168,7 @@ async fn serve(
     let (reloads, requests) = process::reload_channel();
     let process = ProcessHandles { registry, reloads, log: Arc::new(logging.streams.clone()) };
     let environment = environment(&config, process, revision);
-    let _exporters = telemetry::start(
-        &config,
-        &environment.process.registry,
-        &logging.spans,
-        &environment.proxies,
-    )?;
+    let _exporters = telemetry::start(&config, &environment, &logging.spans)?;
     let starting = node::start(&config, environment);
     let Some(node) = signals.unless_stopped(starting).await? else { return Ok(()) };
     health_check.report_started();
@@ -195,7 +185,7 @@ async fn serve(
 
 /// Runs the node. Signals reload the configuration or stop the agent.
 async fn run_until_stopped(
-    config: &config::AgentConfig,
+    config: &AgentConfig,
     node: LocalNode,
     mut reloader: Reloader,
     (mut hangup, mut requests, mut changes): (Signal, ReloadRequests, mpsc::Receiver<()>),
@@ -327,15 +317,9 @@ pub(super) async fn parent_exited() {
     let _closed = parent_closed.await;
 }
 
-fn environment(
-    config: &config::AgentConfig,
-    process: ProcessHandles,
-    revision: Revision,
-) -> Environment {
+fn environment(config: &AgentConfig, process: ProcessHandles, revision: Revision) -> Environment {
     let now = OffsetDateTime::now_utc();
     Environment {
-        sockets: Arc::new(KernelSockets),
-        packets: Arc::new(pool::packets::UdpNetwork),
         seed: Uuid::new_v4().as_u64_pair().1,
         boot: Instant::now(),
         boot_ms: u64::try_from(now.unix_timestamp_nanos() / 1_000_000).unwrap_or_default(),
@@ -343,11 +327,14 @@ fn environment(
         revision,
         join: JoinAddresses::new(config),
         development_ca_dir: development_ca_dir(),
-        proxies: ForwardProxies::from_variables(|name| env::var_os(name)?.into_string().ok()),
-        docker_host: env::var_os("DOCKER_HOST")
-            .and_then(|host| host.into_string().ok())
-            .filter(|host| !host.is_empty()),
+        proxies: ForwardProxies::from_variables(variable),
+        docker_host: variable("DOCKER_HOST").unwrap_or_default(),
     }
+}
+
+/// Returns `None` if the environment variable is missing or not UTF-8.
+fn variable(name: &str) -> Option<String> {
+    env::var_os(name)?.into_string().ok()
 }
 
 /// Returns the directory of the user's development CA.
@@ -364,15 +351,12 @@ fn development_ca_dir() -> PathBuf {
 }
 
 /// Returns the startup message, in the format of Consul.
-fn banner(config: &config::AgentConfig, node: &LocalNode) -> String {
+fn banner(config: &AgentConfig, node: &LocalNode) -> String {
     let profile = &node.agent().config.me;
     let port = |endpoint: Option<AdvertisedEndpoint>| {
         endpoint.map_or(-1, |endpoint| i32::from(endpoint.advertise.port()))
     };
     let addresses = &config.addresses;
-    let listeners = node.http_addresses().iter().map(ToString::to_string);
-    let dns = node.dns().addresses().iter().map(|addr| format!("dns://{addr}"));
-    let listeners: Vec<String> = listeners.chain(dns).collect();
     let revision = match node.agent().config.revision {
         "" => String::new(),
         revision => format!("          Revision: '{revision}'\n"),
@@ -403,7 +387,7 @@ fn banner(config: &config::AgentConfig, node: &LocalNode) -> String {
         profile.dc,
         config.is_server(),
         config.bootstrap_expect,
-        listeners.join(" "),
+        node.client_addresses().join(" "),
         addresses.lan.advertise.ip(),
         gossip_keys::primary(config).is_some(),
     )

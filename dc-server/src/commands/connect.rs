@@ -125,10 +125,8 @@ async fn serve(config: ProxyConfig) -> anyhow::Result<()> {
 }
 
 fn log_options(args: &ParsedArgs) -> anyhow::Result<LogOptions> {
-    let level = args.value("log-level").unwrap_or("info");
-    let level = host::log::parse_level(level).with_context(|| {
-        format!("-log-level: unknown level {level:?}: use trace, debug, info, warn or err")
-    })?;
+    let level =
+        logging::parse_level(args.value("log-level").unwrap_or("info")).context("-log-level")?;
     Ok(LogOptions::without_file(level, args.is_set("log-json")))
 }
 

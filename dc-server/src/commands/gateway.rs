@@ -171,9 +171,7 @@ fn settings(args: &ParsedArgs) -> anyhow::Result<GatewaySettings> {
     let dc = dc.context("datacenter is missing: set it with -datacenter")?;
     let dc = Datacenter::new(dc).context("datacenter")?;
     let level = args.value("log-level").or(file.log_level.as_deref()).unwrap_or("info");
-    let level = host::log::parse_level(level).with_context(|| {
-        format!("log-level: unknown level {level:?}: use trace, debug, info, warn or err")
-    })?;
+    let level = logging::parse_level(level).context("log-level")?;
     let flag = args.value("log-json").map(|_| args.is_set("log-json"));
     let json = flag.or(file.log_json).unwrap_or(false);
     let mut entries: Vec<&str> = args.values("server").collect();

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anyhow::{Context, ensure};
 use cli::{
     CliCommand, Invocation, config_text,
     flags::ArgumentCount,
@@ -43,38 +44,34 @@ pub(super) const COMMAND: CliCommand = CliCommand {
 };
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    if call.args.positional.is_empty() {
-        anyhow::bail!("Must specify at least one config file or directory");
-    }
+    ensure!(!call.args.positional.is_empty(), "Must specify at least one config file or directory");
     let mut request = ConfigSources {
         paths: call.args.positional.iter().map(PathBuf::from).collect(),
+        format: call.args.value("config-format").map(config::flags::parse_format).transpose()?,
         environment: EnvironmentSources::new(call.env),
         ..ConfigSources::default()
     };
     request.environment.config_dir.take_if(|dir| !request.paths.contains(dir));
-    if let Some(name) = call.args.value("config-format") {
-        request.format = Some(config::flags::parse_format(name)?);
-    }
     if call.args.is_set("consul") {
         return report_consul(call, &request);
     }
-    let loaded = config::load(&request, &HostInfo::detect())
-        .map_err(|errors| anyhow::anyhow!("Config validation failed: {errors}"))?;
+    let loaded = config::load(&request, &HostInfo::detect()).context("Config validation failed")?;
     let problems = preflight::problems(&loaded.agent);
-    if !problems.is_empty() {
-        anyhow::bail!(
-            "Config validation failed: the agent would not start:\n{}",
-            problems.join("\n")
-        );
-    }
+    ensure!(
+        problems.is_empty(),
+        "Config validation failed: the agent would not start:\n{}",
+        problems.join("\n")
+    );
     // No error, because the certificates can be in other files than the given ones.
     let missing = loaded.agent.missing_certificate();
     let insecure = loaded.agent.insecure_settings();
     if call.args.is_set("strict") {
         let insecure: Vec<&str> = missing.iter().chain(&insecure).map(String::as_str).collect();
-        if !insecure.is_empty() {
-            anyhow::bail!("Config validation failed: insecure settings:\n{}", insecure.join("\n"));
-        }
+        ensure!(
+            insecure.is_empty(),
+            "Config validation failed: insecure settings:\n{}",
+            insecure.join("\n")
+        );
     }
     if !call.args.is_set("quiet") {
         for warning in loaded.warnings.into_iter().chain(insecure) {
@@ -116,18 +113,11 @@ fn report_consul(call: &mut Invocation<'_>, request: &ConfigSources) -> anyhow::
         }
         call.print(format!("  {}", correction.line))?;
     }
-    for (at, warning) in report.warnings.iter().enumerate() {
-        if at == 0 {
-            call.print("\nWarnings:")?;
-        }
-        call.print(format!("  {warning}"))?;
-    }
     let errors = report.errors.iter().map(ToString::to_string).chain(report.unsupported.clone());
-    for (at, error) in errors.enumerate() {
-        if at == 0 {
-            call.print("\nErrors:")?;
+    for (title, lines) in [("Warnings", &report.warnings), ("Errors", &errors.collect())] {
+        if !lines.is_empty() {
+            call.print(format!("\n{title}:\n  {}", lines.join("\n  ")))?;
         }
-        call.print(format!("  {error}"))?;
     }
     if report.needs_changes() {
         call.exit_code = 1;

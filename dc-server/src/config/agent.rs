@@ -24,7 +24,11 @@ pub mod ui;
 
 use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, time::Duration};
 
-use api::{config_entry::ConfigEntryDefinition, failover_policy::FailoverPolicy, go_json};
+use api::{
+    config_entry::ConfigEntryDefinition, failover_policy::FailoverPolicy, go_json,
+    json_record::namespace,
+};
+use certs::identity::Identity;
 use cli::logging::LogOptions;
 use host::log::syslog::SyslogConfig;
 use lan_agent::{agent::HOLD_TIMEOUT, dns::settings::DnsSettings, path_checks::PathCheckSettings};
@@ -38,7 +42,7 @@ use uuid::Uuid;
 
 use self::{
     acl::AclOptions,
-    addresses::{AgentAddresses, ListenAddress},
+    addresses::{AdvertisedEndpoint, AgentAddresses, ListenAddress},
     cluster::{AutopilotOptions, GossipKey, JoinOptions, LeaveOptions, RaftOptions},
     enrolment::{CERTIFICATE_FILE, CertificateIssuance, ClientEnrolment},
     federation::FederationOptions,
@@ -232,13 +236,19 @@ impl AgentConfig {
         self.primary_datacenter.as_ref().unwrap_or(&self.datacenter)
     }
 
+    /// Returns what the certificate of this agent has to prove.
+    pub fn identity(&self) -> Identity {
+        Identity::new(self.datacenter.clone(), self.role, Some(self.node_name.clone()))
+    }
+
+    /// Returns the path of a file in the data directory; `None` if all state is in memory.
+    pub fn data_file(&self, name: &str) -> Option<PathBuf> {
+        self.data_dir.as_ref().map(|dir| dir.join(name))
+    }
+
     /// Returns whether accounts other than that of the agent need access to the data directory.
     pub fn data_dir_access(&self) -> DataDirAccess {
-        let interfaces = self.addresses.plain_http().chain(self.addresses.tls_http());
-        let sockets = interfaces.filter_map(|listen| match listen {
-            ListenAddress::Tcp(_) => None,
-            ListenAddress::Unix(path) => Some(path),
-        });
+        let sockets = self.addresses.all_http().filter_map(ListenAddress::socket_file);
         let log_file = self.log.file.as_ref().map(|file| &file.path);
         let mut paths = sockets.chain(log_file).chain(&self.pid_file);
         match &self.data_dir {
@@ -250,9 +260,11 @@ impl AgentConfig {
     /// Returns the files with the agent's certificate for connections between agents, whether it is
     /// configured or issued by a server. `None`: development CA of the user.
     pub fn agent_certificate(&self) -> Option<CertificateFiles> {
-        let issued = self.enrolment.as_ref().zip(self.data_dir.as_ref()).map(|(enrolment, dir)| {
-            let file = dir.join(CERTIFICATE_FILE);
-            CertificateFiles { cert_file: file.clone(), key_file: file, ca: enrolment.ca.clone() }
+        let issued = self.enrolment.as_ref().zip(self.data_file(CERTIFICATE_FILE));
+        let issued = issued.map(|(enrolment, file)| CertificateFiles {
+            cert_file: file.clone(),
+            key_file: file,
+            ca: enrolment.ca.clone(),
         });
         self.tls.link.clone().or(issued)
     }
@@ -280,8 +292,13 @@ impl AgentConfig {
 
     /// Returns an address of RPC or gossip that other machines may reach.
     pub fn reachable_address(&self) -> Option<IpAddr> {
+        self.endpoints().find_map(|endpoint| endpoint.reachable_address())
+    }
+
+    /// Returns the endpoints of RPC and gossip in all segments.
+    pub fn endpoints(&self) -> impl Iterator<Item = AdvertisedEndpoint> {
         let segments = self.segments.iter().map(|segment| segment.endpoint(&self.addresses));
-        self.addresses.endpoints().chain(segments).find_map(|endpoint| endpoint.reachable_address())
+        self.addresses.endpoints().chain(segments)
     }
 
     /// Returns the configuration as JSON, without secrets.
@@ -292,9 +309,7 @@ impl AgentConfig {
 
 impl ConfigBuilder<'_> {
     pub(super) fn agent(&mut self) -> Option<AgentConfig> {
-        if let Err(error) =
-            api::json_record::namespace::check("partition", self.text("partition").unwrap_or(""))
-        {
+        if let Err(error) = namespace::check("partition", self.text("partition").unwrap_or("")) {
             self.add_rule_violation(error.to_string());
         }
         let datacenter = self.datacenter("datacenter");
@@ -367,24 +382,21 @@ impl ConfigBuilder<'_> {
         let expected = "a name of up to 63 letters, digits, dashes and underscores";
         let site = self.parse("site", |name| Site::new(name).map_err(|_| expected));
         let is_server = self.role == NodeRole::Server;
-        if self.bool("witness")
-            && (!is_server || self.text("site").is_none() || self.bool("read_replica"))
-        {
-            self.add_rule_violation(
+        if self.bool("witness") {
+            self.reject_if(
+                !is_server || self.text("site").is_none() || self.bool("read_replica"),
                 "'witness = true' requires 'server = true' and a site, and no read_replica",
             );
-        }
-        if self.bool("witness") && (self.bool("bootstrap") || self.integer("bootstrap_expect") == 1)
-        {
-            self.add_rule_violation(
+            self.reject_if(
+                self.bool("bootstrap") || self.integer("bootstrap_expect") == 1,
                 "a witness cannot be the only server: set bootstrap_expect to 3 or 5",
             );
         }
         if site.is_some() && !is_server {
-            self.warnings.push("site is ignored: only servers have one".to_owned());
+            self.warn("site is ignored: only servers have one");
         }
         if site.is_some() && is_server && self.integer("bootstrap_expect") == 2 {
-            self.warnings.push(format!("bootstrap_expect = 2: {TOO_FEW_SITES}"));
+            self.warn(format!("bootstrap_expect = 2: {TOO_FEW_SITES}"));
         }
         site.filter(|_| is_server)
     }
@@ -407,7 +419,7 @@ impl ConfigBuilder<'_> {
             } else {
                 "invalid characters. Valid characters include all alpha-numerics, dashes and dots."
             };
-            self.warnings.push(format!(
+            self.warn(format!(
                 "Node name {name:?} will not be discoverable via DNS due to {reason}"
             ));
         }
@@ -426,11 +438,8 @@ impl ConfigBuilder<'_> {
     fn node_meta(&mut self) -> BTreeMap<String, String> {
         let meta = self.text_map("node_meta");
         if meta.len() > META_PAIRS_MAX {
-            self.add_bad_value(
-                "node_meta",
-                format!("at most {META_PAIRS_MAX} pairs"),
-                meta.len().to_string(),
-            );
+            let expected = format!("at most {META_PAIRS_MAX} pairs");
+            self.add_bad_value("node_meta", expected, meta.len().to_string());
         }
         for (key, value) in &meta {
             let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
@@ -447,11 +456,8 @@ impl ConfigBuilder<'_> {
             } else {
                 continue;
             };
-            self.add_bad_value(
-                "node_meta",
-                format!("pairs ({reason})"),
-                format!("{key:?} = {value:?}"),
-            );
+            let found = format!("{key:?} = {value:?}");
+            self.add_bad_value("node_meta", format!("pairs ({reason})"), found);
         }
         meta
     }
@@ -459,30 +465,24 @@ impl ConfigBuilder<'_> {
     fn bootstrap_expect(&mut self) -> u32 {
         let bootstrap = self.bool("bootstrap");
         let expect = self.integer("bootstrap_expect");
-        if expect < 0 {
-            self.add_rule_violation("'bootstrap_expect' cannot be negative");
-        }
-        if expect > 0 && self.role == NodeRole::Client {
-            self.add_rule_violation("'bootstrap_expect > 0' requires 'server = true'");
-        }
-        if bootstrap && self.role == NodeRole::Client {
-            self.add_rule_violation("'bootstrap = true' requires 'server = true'");
-        }
-        if expect > 0 && bootstrap {
-            self.add_rule_violation(
+        let is_client = self.role == NodeRole::Client;
+        for (is_violated, rule) in [
+            (expect < 0, "'bootstrap_expect' cannot be negative"),
+            (expect > 0 && is_client, "'bootstrap_expect > 0' requires 'server = true'"),
+            (bootstrap && is_client, "'bootstrap = true' requires 'server = true'"),
+            (
+                expect > 0 && bootstrap,
                 "'bootstrap_expect > 0' and 'bootstrap = true' are mutually exclusive",
-            );
-        }
-        if expect > 1 && self.dev {
-            self.add_rule_violation("'bootstrap_expect > 1' not allowed in dev mode");
+            ),
+            (expect > 1 && self.dev, "'bootstrap_expect > 1' not allowed in dev mode"),
+        ] {
+            self.reject_if(is_violated, rule);
         }
         if expect > 0 && expect % 2 == 0 {
-            self.warnings.push(match expect {
-                2 => "bootstrap_expect = 2: A cluster with 2 servers will provide no failure tolerance"
-                    .to_owned(),
+            self.warn(match expect {
+                2 => "bootstrap_expect = 2: A cluster with 2 servers will provide no failure tolerance",
                 _ => "bootstrap_expect is even number: A cluster with an even number of servers does \
-                      not achieve optimum fault tolerance"
-                    .to_owned(),
+                      not achieve optimum fault tolerance",
             });
         }
         let alone = bootstrap || (self.dev && self.role == NodeRole::Server);
@@ -493,16 +493,12 @@ impl ConfigBuilder<'_> {
         let path = self.path("data_dir");
         if self.dev {
             if path.is_some() {
-                self.warnings
-                    .push("data_dir is ignored: -dev keeps all state in memory".to_owned());
+                self.warn("data_dir is ignored: -dev keeps all state in memory");
             }
             return None;
         }
-        if path.is_none() {
-            self.add_rule_violation(
-                "data_dir cannot be empty: set it with -data-dir or in a file, or use -dev",
-            );
-        }
+        let missing = "data_dir cannot be empty: set it with -data-dir or in a file, or use -dev";
+        self.reject_if(path.is_none(), missing);
         path
     }
 }

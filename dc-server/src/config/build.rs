@@ -5,46 +5,38 @@
 //!
 //! Collects all errors, so that a single start reports all of them.
 
-use std::{collections::BTreeMap, fmt::Debug, path::PathBuf, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+    path::PathBuf,
+    time::Duration,
+};
 
 use topology::NodeRole;
 
 use super::{
     agent::AgentConfig,
-    error::{ConfigError, ConfigErrors},
+    error::ConfigError,
     host::HostInfo,
     keys::{self, DefaultValue},
     settings::{MergedSettings, SettingValue},
 };
 
-/// Reads the configuration of an agent. Also returns warnings about settings that have no effect or were adjusted.
-pub(super) fn agent(
-    settings: &MergedSettings,
-    host: &HostInfo,
-    dev: bool,
-) -> (Result<AgentConfig, ConfigErrors>, Vec<String>) {
+pub(super) struct BuiltConfig {
+    /// Also exists despite errors, unless required settings are invalid.
+    pub(super) agent: Option<AgentConfig>,
+    pub(super) errors: Vec<ConfigError>,
+    /// About settings that have no effect or were adjusted.
+    pub(super) warnings: Vec<String>,
+    /// Warnings about features that are configured, but will not work.
+    pub(super) disabled: Vec<String>,
+}
+
+pub(super) fn agent(settings: &MergedSettings, host: &HostInfo, dev: bool) -> BuiltConfig {
     let mut build = ConfigBuilder::new(settings, host, dev);
-    let agent = match build.agent() {
-        Some(agent) if build.errors.is_empty() => Ok(agent),
-        _ => Err(ConfigErrors(build.errors)),
-    };
-    (agent, [build.warnings, build.disabled].concat())
-}
-
-/// Returns the warnings about features that are configured, but will not work.
-pub(super) fn disabled_features(settings: &MergedSettings, host: &HostInfo) -> Vec<String> {
-    let mut build = ConfigBuilder::new(settings, host, false);
-    build.agent();
-    build.disabled
-}
-
-/// Reads settings that were valid before they were combined. `None` if required ones are invalid.
-pub(super) fn agent_despite_errors(
-    settings: &MergedSettings,
-    host: &HostInfo,
-    dev: bool,
-) -> Option<AgentConfig> {
-    ConfigBuilder::new(settings, host, dev).agent()
+    let agent = build.agent();
+    let ConfigBuilder { errors, warnings, disabled, .. } = build;
+    BuiltConfig { agent, errors, warnings, disabled }
 }
 
 pub(super) struct ConfigBuilder<'a> {
@@ -55,9 +47,9 @@ pub(super) struct ConfigBuilder<'a> {
     /// Warnings about features that will not work.
     pub(super) disabled: Vec<String>,
     errors: Vec<ConfigError>,
-    settings: &'a MergedSettings,
+    pub(super) settings: &'a MergedSettings,
     #[cfg(test)]
-    pub(super) keys_read: std::cell::RefCell<std::collections::BTreeSet<&'static str>>,
+    pub(super) keys_read: std::cell::RefCell<BTreeSet<&'static str>>,
 }
 
 impl<'a> ConfigBuilder<'a> {
@@ -202,6 +194,22 @@ impl<'a> ConfigBuilder<'a> {
         }
     }
 
+    /// Parses all texts of a list. For an invalid one, `parse` returns what is expected.
+    pub(super) fn parse_each<T, E: Into<String>>(
+        &mut self,
+        path: &str,
+        parse: impl Fn(&str) -> Result<T, E>,
+    ) -> Vec<T> {
+        let mut values = Vec::new();
+        for text in self.texts(path) {
+            match parse(&text) {
+                Ok(value) => values.push(value),
+                Err(expected) => self.add_bad_value(path, expected, format!("{text:?}")),
+            }
+        }
+        values
+    }
+
     pub(super) fn text_map(&self, path: &str) -> BTreeMap<String, String> {
         match self.value(path) {
             Some(SettingValue::TextMap(value)) => value.clone(),
@@ -225,19 +233,9 @@ impl<'a> ConfigBuilder<'a> {
         location.cloned().unwrap_or_else(|| self.location(path))
     }
 
-    /// Returns whether settings are set whose paths begin with `prefix`.
-    pub(super) fn has_settings(&self, prefix: &str) -> bool {
-        self.settings.paths().any(|path| path.starts_with(prefix))
-    }
-
     /// Returns the location of a setting; the path of the key if it is not set.
     pub(super) fn location(&self, path: &str) -> String {
         self.settings.get(path).map_or_else(|| path.to_owned(), |setting| setting.location.clone())
-    }
-
-    /// Returns where an old name was used, for old names that imply more than the new one.
-    pub(super) fn alias_location(&self, alias: &str) -> Option<&'a str> {
-        self.settings.alias_location(alias)
     }
 
     /// Reduces a value to its maximum, with a warning.
@@ -267,6 +265,17 @@ impl<'a> ConfigBuilder<'a> {
         }
     }
 
+    /// Adds a [rule violation](Self::add_rule_violation) if the condition holds.
+    pub(super) fn reject_if(&mut self, is_violated: bool, rule: impl Into<String>) {
+        if is_violated {
+            self.add_rule_violation(rule);
+        }
+    }
+
+    pub(super) fn warn(&mut self, warning: impl Into<String>) {
+        self.warnings.push(warning.into());
+    }
+
     /// Adds an error about conflicting or missing settings.
     pub(super) fn add_rule_violation(&mut self, rule: impl Into<String>) {
         let error = ConfigError::Rule(rule.into());
@@ -274,4 +283,11 @@ impl<'a> ConfigBuilder<'a> {
             self.errors.push(error);
         }
     }
+}
+
+/// Keeps the first of equal values, and their order.
+pub(super) fn without_repeats<T: Ord + Clone>(mut values: Vec<T>) -> Vec<T> {
+    let mut seen = BTreeSet::new();
+    values.retain(|value| seen.insert(value.clone()));
+    values
 }

@@ -128,38 +128,32 @@ impl KeyChecker<'_> {
 
 /// Converts a value to the type of its key, or returns the expected type.
 fn parse_value(kind: ValueKind, value: &Value) -> Result<SettingValue, String> {
-    let expected = || kind.expected().to_owned();
-    match (kind, value) {
-        (ValueKind::Bool, Value::Bool(value)) => Ok(SettingValue::Bool(*value)),
+    let parsed = match (kind, value) {
+        (ValueKind::Bool, Value::Bool(value)) => Some(SettingValue::Bool(*value)),
         (ValueKind::Integer, Value::Number(number)) => {
-            to_integer(number).map(SettingValue::Integer).ok_or_else(expected)
+            to_integer(number).map(SettingValue::Integer)
         }
         (ValueKind::Port, Value::Number(number)) => to_integer(number)
             .filter(|port| *port <= i64::from(u16::MAX))
-            .map(SettingValue::Integer)
-            .ok_or_else(expected),
-        (ValueKind::Float, Value::Number(number)) => {
-            number.as_f64().map(SettingValue::Float).ok_or_else(expected)
-        }
+            .map(SettingValue::Integer),
+        (ValueKind::Float, Value::Number(number)) => number.as_f64().map(SettingValue::Float),
         (ValueKind::Text | ValueKind::Secret, Value::String(text)) => {
-            Ok(SettingValue::Text(text.clone()))
+            Some(SettingValue::Text(text.clone()))
         }
-        (ValueKind::Time, Value::String(text)) => duration::parse(text)
-            .map(SettingValue::Time)
-            .map_err(|error| format!("{} ({error})", kind.expected())),
-        (ValueKind::TextList, Value::Array(values)) => values
-            .iter()
-            .filter(|value| !value.is_null())
-            .map(|value| value.as_str().map(str::to_owned))
-            .collect::<Option<_>>()
-            .map(SettingValue::TextList)
-            .ok_or_else(expected),
-        (ValueKind::TextMap, value) => {
-            text_map(value).map(SettingValue::TextMap).ok_or_else(expected)
+        (ValueKind::Time, Value::String(text)) => match duration::parse(text) {
+            Ok(time) => Some(SettingValue::Time(time)),
+            Err(error) => return Err(format!("{} ({error})", kind.expected())),
+        },
+        (ValueKind::TextList, Value::Array(values)) => {
+            let values = values.iter().filter(|value| !value.is_null());
+            let texts: Option<_> = values.map(|value| value.as_str().map(str::to_owned)).collect();
+            texts.map(SettingValue::TextList)
         }
-        (ValueKind::Raw, value) => Ok(SettingValue::Raw(value.clone())),
-        _ => Err(expected()),
-    }
+        (ValueKind::TextMap, value) => text_map(value).map(SettingValue::TextMap),
+        (ValueKind::Raw, value) => Some(SettingValue::Raw(value.clone())),
+        _ => None,
+    };
+    parsed.ok_or_else(|| kind.expected().to_owned())
 }
 
 /// Truncates fractions, as Consul does.
@@ -190,9 +184,7 @@ fn text_map(value: &Value) -> Option<BTreeMap<String, String>> {
 /// Describes a value for error messages.
 fn describe(value: &Value) -> String {
     match value {
-        Value::Null => "null".to_owned(),
-        Value::Bool(value) => value.to_string(),
-        Value::Number(number) => number.to_string(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => value.to_string(),
         Value::String(text) => format!("the string {text:?}"),
         Value::Array(_) => "a list".to_owned(),
         Value::Object(_) => "a block".to_owned(),

@@ -7,19 +7,16 @@
 
 use std::path::{Path, PathBuf};
 
-use api::{
-    catalog::{CatalogService, to_json},
-    config_entry::ConfigEntryDefinition,
-    definition::ServiceDefinition,
-};
+use api::{catalog::to_json, config_entry::ConfigEntryDefinition, definition::ServiceDefinition};
 use cli::config_text::{ConfigTextError, SourceText};
 use discovery::{defaults::Defaults, registration::Registration};
 use serde_json::{Value, json};
 use topology::NodeRole;
 
 use super::{
-    build, check,
-    error::{ConfigError, ConfigErrors},
+    build::{self, BuiltConfig},
+    check,
+    error::ConfigError,
     host::HostInfo,
     keys::{self, KeySupport},
     settings::{MergedSettings, Setting, SettingValue},
@@ -93,17 +90,16 @@ impl ConsulReport {
         report.correct_data_dir(&mut settings);
         report.correct_joins(&mut settings);
         report.correct_certificates(&mut settings, host);
-        let (agent, warnings) = build::agent(&settings, host, false);
-        report.unsupported = build::disabled_features(&settings, host);
-        report.warnings =
-            warnings.into_iter().filter(|it| !report.unsupported.contains(it)).collect();
-        if let Some(agent) = build::agent_despite_errors(&settings, host, false) {
-            report
-                .unsupported
-                .extend(agent.definitions.services.iter().flat_map(unsupported_settings));
+        let BuiltConfig { agent, errors, warnings, disabled } =
+            build::agent(&settings, host, false);
+        report.errors.extend(errors);
+        report.warnings = warnings;
+        report.unsupported = disabled;
+        if let Some(agent) = agent {
+            let services = agent.definitions.services.iter();
+            report.unsupported.extend(services.flat_map(unsupported_settings));
             report.unsupported.extend(agent.config_entries.iter().flat_map(unsupported_defaults));
         }
-        report.errors.extend(agent.err().into_iter().flat_map(|ConfigErrors(errors)| errors));
         Ok(report)
     }
 
@@ -113,9 +109,7 @@ impl ConsulReport {
     }
 
     fn correct_data_dir(&mut self, settings: &mut MergedSettings) {
-        let is_server =
-            matches!(settings.get("server"), Some(it) if it.value == SettingValue::Bool(true));
-        let role = if is_server { NodeRole::Server } else { NodeRole::Client };
+        let role = if is_true(settings, "server") { NodeRole::Server } else { NodeRole::Client };
         match settings.get("data_dir").map(|setting| &setting.value) {
             // It can be a flag of the agent.
             None => set(settings, "data_dir", SettingValue::Text("/opt/causeway".to_owned())),
@@ -149,8 +143,7 @@ impl ConsulReport {
 
     fn correct_certificates(&mut self, settings: &mut MergedSettings, host: &HostInfo) {
         let issues = ["auto_encrypt.allow_tls", "auto_config.authorization.enabled"];
-        let is_true = |key: &&str| matches!(settings.get(key), Some(setting) if setting.value == SettingValue::Bool(true));
-        let issues = issues.iter().find(|key| is_true(key));
+        let issues = issues.iter().find(|key| is_true(settings, key));
         let has_secret = settings.paths().any(|path| path.starts_with("tls.shared_secret"));
         let ca_key = "tls.defaults.ca_key_file";
         if let Some(issues) = issues.filter(|_| settings.get(ca_key).is_none() && !has_secret) {
@@ -158,7 +151,7 @@ impl ConsulReport {
             let value = SettingValue::Text("/etc/causeway/ca-key.pem".to_owned());
             self.correct(settings, reason, ca_key, value);
         }
-        let agent = build::agent_despite_errors(settings, host, false);
+        let agent = build::agent(settings, host, false).agent;
         if let Some(reason) = agent.and_then(|agent| agent.missing_certificate()) {
             for (key, file) in CERTIFICATE_KEYS {
                 if settings.get(key).is_none() {
@@ -196,15 +189,13 @@ impl ReportedSetting {
 }
 
 fn unsupported_settings(definition: &ServiceDefinition) -> Vec<String> {
-    let of_service = |service: &CatalogService| {
+    let mut found = Vec::new();
+    for service in definition.services() {
         let registration = Registration::parse(&to_json(&service.fields()));
         let settings = xds::unsupported::settings(&registration, &Defaults::default());
-        settings
-            .into_iter()
-            .map(|setting| format!("service {}: {setting}", service.id))
-            .collect::<Vec<_>>()
-    };
-    definition.services().flat_map(of_service).collect()
+        found.extend(settings.iter().map(|setting| format!("service {}: {setting}", service.id)));
+    }
+    found
 }
 
 /// Returns what the proxies that follow an entry cannot do.
@@ -221,19 +212,15 @@ fn unsupported_defaults(entry: &ConfigEntryDefinition) -> Vec<String> {
     settings.map(|setting| format!("entry {}/{}: {setting}", entry.kind, entry.name)).collect()
 }
 
+fn is_true(settings: &MergedSettings, path: &str) -> bool {
+    settings.get(path).is_some_and(|setting| setting.value == SettingValue::Bool(true))
+}
+
 /// Replaces a setting.
 fn set(settings: &mut MergedSettings, path: &'static str, value: SettingValue) {
-    if let Some(key) = keys::find(path) {
-        let mut new = MergedSettings::default();
-        new.merge(Setting {
-            key,
-            alias: None,
-            value,
-            location: path.to_owned(),
-            block_locations: Vec::new(),
-        });
-        settings.replace(&new, |key| key.path == path);
-    }
+    let key = keys::find(path).expect("corrections only set known keys");
+    let location = path.to_owned();
+    settings.set(Setting { key, alias: None, value, location, block_locations: Vec::new() });
 }
 
 /// Returns a setting in HCL: `tls { defaults { ca_file = "ca.pem" } }`.

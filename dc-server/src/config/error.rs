@@ -1,7 +1,5 @@
 //! Configuration errors. All errors are reported at once.
 
-use std::fmt;
-
 use cli::{config_text::ConfigTextError, secret_pairs};
 
 use crate::auto_join::JoinSource;
@@ -46,26 +44,12 @@ fn did_you_mean(nearest: &Option<&'static str>) -> String {
 }
 
 /// All errors; never empty. Prints one error per line.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", Vec::from_iter(.0.iter().map(ToString::to_string)).join("\n"))]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 
-impl std::error::Error for ConfigErrors {}
-
-impl fmt::Display for ConfigErrors {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines: Vec<_> = self.0.iter().map(ToString::to_string).collect();
-        f.write_str(&lines.join("\n"))
-    }
-}
-
-impl From<ConfigTextError> for ConfigErrors {
-    fn from(error: ConfigTextError) -> Self {
+impl<E: Into<ConfigError>> From<E> for ConfigErrors {
+    fn from(error: E) -> Self {
         Self(vec![error.into()])
-    }
-}
-
-impl From<ConfigError> for ConfigErrors {
-    fn from(error: ConfigError) -> Self {
-        Self(vec![error])
     }
 }

@@ -6,7 +6,7 @@ use cli::{
     config_text::{ConfigFormat, SourceText},
     flags::{Flag, ParsedArgs},
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     check::{self, CheckedKeys},
@@ -16,37 +16,22 @@ use super::{
 };
 
 /// Flags that name configuration sources.
-pub const SOURCE_FLAGS: &[Flag] = &[
-    Flag::bool(
-        "dev",
-        "Development mode: a single server on loopback addresses, with all state in memory.",
-    ),
-    Flag::value("config-file", "path", "HCL or JSON file to read. Can be repeated."),
-    Flag::value(
-        "config-dir",
-        "path",
+const SOURCE_FLAGS: fn() -> Vec<Flag> = cli::flags! {
+    "dev" => "Development mode: a single server on loopback addresses, with all state in memory.",
+    "config-file=path" => "HCL or JSON file to read. Can be repeated.",
+    "config-dir=path" =>
         "Directory of .hcl and .json files to read in alphabetical order. Can be repeated.",
-    ),
     CONFIG_FORMAT,
-    Flag::value(
-        "hcl",
-        "fragment",
-        "HCL configuration that is applied after the files. Can be repeated.",
-    ),
-];
+    "hcl=fragment" => "HCL configuration that is applied after the files. Can be repeated.",
+};
 
-pub const CONFIG_FORMAT: Flag = Flag::value(
-    "config-format",
-    "format",
+pub const CONFIG_FORMAT: Flag = Flag::new(
+    "config-format=format",
     "Format of all files, regardless of their extension: hcl or json.",
 );
 
 pub fn all() -> Vec<Flag> {
-    SOURCE_FLAGS
-        .iter()
-        .copied()
-        .chain(keys::all().filter_map(ConfigKey::command_line_flag))
-        .collect()
+    SOURCE_FLAGS().into_iter().chain(keys::all().filter_map(ConfigKey::command_line_flag)).collect()
 }
 
 /// Configuration sources from the command line and the environment.
@@ -122,7 +107,7 @@ fn to_json(kind: ValueKind, value: &str) -> Value {
         ValueKind::TextList => Value::Array(vec![text()]),
         ValueKind::TextMap => {
             let (key, value) = value.split_once(':').unwrap_or((value, ""));
-            Value::Object([(key.to_owned(), Value::String(value.to_owned()))].into_iter().collect())
+            json!({ key: value })
         }
         ValueKind::Text
         | ValueKind::Secret

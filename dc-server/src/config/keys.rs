@@ -92,8 +92,7 @@ pub struct ConfigKey {
     pub kind: ValueKind,
     pub support: KeySupport,
     pub default: DefaultValue,
-    /// Flag of `causeway agent` that sets the key, and its description.
-    flag: Option<(&'static str, &'static str)>,
+    flag: Option<Flag>,
     /// Whether the value can contain templates, such as `{{ GetInterfaceIP "eth0" }}`.
     pub templates: Templates,
     pub effect: ChangeEffect,
@@ -133,7 +132,7 @@ impl ConfigKey {
 
     /// Adds a flag in the form of the help, such as `bind=address`. Boolean flags have no value.
     pub(super) const fn flag(self, usage: &'static str, about: &'static str) -> Self {
-        Self { flag: Some((usage, about)), ..self }
+        Self { flag: Some(Flag::new(usage, about)), ..self }
     }
 
     pub(super) const fn templates(self) -> Self {
@@ -157,11 +156,7 @@ impl ConfigKey {
 
     /// Returns the flag of `causeway agent` that sets the key.
     pub fn command_line_flag(&self) -> Option<Flag> {
-        let (usage, about) = self.flag?;
-        Some(match usage.split_once('=') {
-            Some((name, takes)) => Flag::value(name, takes, about),
-            None => Flag::bool(usage, about),
-        })
+        self.flag
     }
 
     /// Returns the key that an old name stands for, otherwise the key itself.

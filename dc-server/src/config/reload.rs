@@ -68,7 +68,7 @@ pub fn plan(started: &LoadedConfig, last: &LoadedConfig, new: &LoadedConfig) -> 
     let mut settings = started.settings.clone();
     settings.replace(&new.settings, is_reloadable);
     // Conflicts between old and new settings end with the restart that is reported.
-    let agent = build::agent_despite_errors(&settings, &started.host, current.dev);
+    let agent = build::agent(&settings, &started.host, current.dev).agent;
     let mut agent = agent.unwrap_or_else(|| current.clone());
     // The key can be from the data directory.
     agent.encrypt.clone_from(&current.encrypt);

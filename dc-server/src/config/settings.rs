@@ -72,10 +72,13 @@ impl MergedSettings {
         }
         match self.by_path.get_mut(setting.key.path) {
             Some(existing) => merge_setting(existing, setting),
-            None => {
-                self.by_path.insert(setting.key.path, setting);
-            }
+            None => self.set(setting),
         }
+    }
+
+    /// Adds a setting, or replaces it as a whole.
+    pub(super) fn set(&mut self, setting: Setting) {
+        self.by_path.insert(setting.key.path, setting);
     }
 
     /// Evaluates the templates in addresses.
@@ -106,13 +109,11 @@ impl MergedSettings {
 
     /// Returns the files and directories with certificates, keys and secrets.
     pub fn certificate_paths(&self) -> Vec<PathBuf> {
-        let path = |setting: &Setting| match (setting.key.effect, setting.key.kind, &setting.value)
-        {
-            (
-                ChangeEffect::AfterReloadOfCertificates,
-                ValueKind::Text,
-                SettingValue::Text(path),
-            ) => Some(path.into()),
+        let is_file = |key: &ConfigKey| {
+            key.effect == ChangeEffect::AfterReloadOfCertificates && key.kind == ValueKind::Text
+        };
+        let path = |setting: &Setting| match &setting.value {
+            SettingValue::Text(path) if is_file(setting.key) => Some(path.into()),
             _ => None,
         };
         self.by_path.values().filter_map(path).collect()
@@ -148,10 +149,8 @@ impl fmt::Debug for MergedSettings {
 
 /// Evaluates templates. On errors, returns the text and the reason.
 fn evaluate(value: &mut SettingValue, host: &[HostAddress]) -> Result<(), (String, String)> {
-    let evaluate = |text: &String| match sockaddr::evaluate(text, host) {
-        Ok(result) => Ok(result),
-        Err(reason) => Err((text.clone(), reason)),
-    };
+    let evaluate =
+        |text: &String| sockaddr::evaluate(text, host).map_err(|reason| (text.clone(), reason));
     let is_template = |text: &String| text.contains("{{") && !JoinSource::is_source(text);
     match value {
         SettingValue::Text(text) if is_template(text) => {
@@ -197,13 +196,9 @@ fn merge_setting(existing: &mut Setting, setting: Setting) {
 
 /// Combines the definitions of several files in a list.
 fn append_definitions(existing: &mut Value, more: Value) {
-    let mut combined = match existing.take() {
+    let list = |definitions| match definitions {
         Value::Array(list) => list,
         single => vec![single],
     };
-    match more {
-        Value::Array(list) => combined.extend(list),
-        single => combined.push(single),
-    }
-    *existing = Value::Array(combined);
+    *existing = [list(existing.take()), list(more)].concat().into();
 }

@@ -6,10 +6,7 @@
 //!      └──────────────▶ configuration ◀───────────┘
 //! ```
 
-use std::sync::Arc;
-
 use cli::config_text::{ConfigFormat, SourceText};
-use transport::sockets::SocketFactory;
 
 use super::enrolment;
 use crate::config::{self, HostInfo, LoadedConfig, flags::ConfigSources};
@@ -22,13 +19,12 @@ const SOURCE_NAME: &str = "auto_config";
 pub async fn load(
     sources: &mut ConfigSources,
     loaded: LoadedConfig,
-    sockets: Arc<dyn SocketFactory>,
 ) -> anyhow::Result<LoadedConfig> {
     let enrolment = loaded.agent.enrolment.as_ref();
     let Some(enrolment) = enrolment.filter(|it| it.intro_token.is_some()) else {
         return Ok(loaded);
     };
-    let settings = enrolment::settings(&loaded.agent, enrolment, sockets).await?;
+    let settings = enrolment::settings(&loaded.agent, enrolment).await?;
     sources.defaults = Some(SourceText {
         name: SOURCE_NAME.to_owned(),
         format: ConfigFormat::Json,

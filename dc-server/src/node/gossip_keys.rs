@@ -13,21 +13,19 @@ use lan_agent::pool::{
     LanPool,
     encryption::{KeyRing, generated_key},
     gossip_keys::{
-        KeyUpdater, KeyUpdaterConfig, KeysInUse, ServerCluster,
+        KeyUpdater, KeyUpdaterConfig, KeysInUse,
         files::{KeyFiles, KeyringFile, SavedKeys},
         selection,
     },
 };
-use raft::Raft;
 use rand::{TryRng, rngs::SysRng};
 use server::{
     cluster::keyring::{KeySetting, RaftCluster},
-    dispatch::Dispatcher,
+    dispatch::server_agent::ServerAgent,
 };
-use topology::MemberProfile;
 use transport::LinkEndpoint;
 
-use super::Environment;
+use super::NodeBuilder;
 use crate::config::{AgentConfig, agent::cluster::GossipKey};
 
 /// Returns the key in the setting `encrypt`, in base64.
@@ -79,48 +77,50 @@ fn first_key(config: &AgentConfig) -> anyhow::Result<Option<Text>> {
     Ok(Some(generated_key(random)))
 }
 
-/// Returns the task that keeps the keys of a node up to date. `server` is absent on client agents.
-pub fn task(
-    config: &AgentConfig,
-    me: &MemberProfile,
-    (link, pool): (&LinkEndpoint, &LanPool),
-    server: Option<(&Raft, &Arc<Dispatcher>)>,
-    environment: &Environment,
-) -> anyhow::Result<impl Future<Output = ()> + Send + 'static + use<>> {
-    let keys = initial(config);
-    KeyRing::parse(&keys.keys)?;
-    let in_use = match server {
-        Some((_, dispatch)) => dispatch.keyring.in_use().clone(),
-        None => KeysInUse::default(),
-    };
-    in_use.store(keys);
-    let updater = KeyUpdater::new(KeyUpdaterConfig {
-        me: me.clone(),
-        link: link.clone(),
-        pool: pool.clone(),
-        cluster: server
-            .map(|(raft, _)| Arc::new(RaftCluster(raft.clone())) as Arc<dyn ServerCluster>),
-        servers: environment.join.links.clone(),
-        setting: configured(config),
-        in_use,
-        files: files(config),
-        seed: environment.seed,
-    });
-    let dispatch = server.map(|(_, dispatch)| Arc::clone(dispatch));
-    let Confidential(configured) = configured(config);
-    let setting = key_setting(config);
-    let generated = first_key(config)?;
-    Ok(async move {
-        let introduce = async {
-            let Some(dispatch) = dispatch else { return };
-            if let Some(key) = configured {
-                dispatch.keyring.introduce_gossip_key(key, setting).await;
-            } else if let Some(key) = generated {
-                dispatch.keyring.store_first_key(key).await;
-            }
+impl NodeBuilder<'_> {
+    /// Adds the task that keeps the keys up to date. `server` is absent on client agents.
+    pub(super) fn start_key_updates(
+        &mut self,
+        link: &LinkEndpoint,
+        pool: &LanPool,
+        server: Option<&ServerAgent>,
+    ) -> anyhow::Result<()> {
+        let Self { config, environment, me, tasks, .. } = self;
+        let dispatch = server.map(|server| server.dispatch.clone());
+        let keys = initial(config);
+        KeyRing::parse(&keys.keys)?;
+        let in_use = match &dispatch {
+            Some(dispatch) => dispatch.keyring.in_use().clone(),
+            None => KeysInUse::default(),
         };
-        tokio::join!(updater.run(), introduce);
-    })
+        in_use.store(keys);
+        let updater = KeyUpdater::new(KeyUpdaterConfig {
+            me: me.clone(),
+            link: link.clone(),
+            pool: pool.clone(),
+            cluster: server.map(|server| Arc::new(RaftCluster(server.raft.clone())) as _),
+            servers: environment.join.links.clone(),
+            setting: configured(config),
+            in_use,
+            files: files(config),
+            seed: environment.seed,
+        });
+        let Confidential(configured) = configured(config);
+        let setting = key_setting(config);
+        let generated = first_key(config)?;
+        tasks.add(async move {
+            let introduce = async {
+                let Some(dispatch) = dispatch else { return };
+                if let Some(key) = configured {
+                    dispatch.keyring.introduce_gossip_key(key, setting).await;
+                } else if let Some(key) = generated {
+                    dispatch.keyring.store_first_key(key).await;
+                }
+            };
+            tokio::join!(updater.run(), introduce);
+        });
+        Ok(())
+    }
 }
 
 fn saved(config: &AgentConfig) -> SavedKeys {

@@ -9,7 +9,6 @@ use std::{fs, net::IpAddr, path::Path, sync::Arc};
 use anyhow::{Context, bail};
 use certs::{
     https::{self, ClientAuthMode, HttpsAcceptor},
-    identity::Identity,
     local,
     store::WallClock,
 };
@@ -26,7 +25,7 @@ use xds::server::XdsServer;
 
 use super::keys::files;
 use crate::config::{
-    self,
+    AgentConfig,
     agent::{
         addresses::{ListenAddress, UnixSockets},
         tls::InterfaceTls,
@@ -39,16 +38,14 @@ const TRANSLATE_ADDRESSES: HeaderName = HeaderName::from_static("x-consul-transl
 
 /// `development` is the directory of the user's development CA.
 pub(super) fn settings(
-    config: &config::AgentConfig,
-    me: &Identity,
+    config: &AgentConfig,
     development: &Path,
 ) -> anyhow::Result<(http::Config, Option<HttpsAcceptor>)> {
     let addresses = &config.addresses;
     let with_tls: Vec<ListenAddress> = addresses.tls_http().cloned().collect();
-    let acceptor = acceptor(config, "HTTPS", &with_tls, config.tls.https.clone(), me, development)?;
-    let listen = listeners(config, [&addresses.http, &addresses.https], acceptor.as_ref())?;
+    let acceptor = acceptor(config, "HTTPS", &with_tls, config.tls.https.clone(), development)?;
     let mut settings = http::Config::new(Vec::new());
-    settings.listen = listen;
+    settings.listen = listeners(config, [&addresses.http, &addresses.https], acceptor.as_ref())?;
     let remote =
         listeners(config, [&addresses.remote_http, &addresses.remote_https], acceptor.as_ref())?;
     settings.remote = config.http.remote_datacenter.clone().map(|dc| (dc, remote));
@@ -73,7 +70,7 @@ pub(super) fn settings(
 
 /// Returns the settings for `ports.serves`; `None` if it is not set. It has its own limit of connections, so
 /// that strangers cannot use up the connections of the API.
-pub(super) fn health_url(config: &config::AgentConfig) -> anyhow::Result<Option<http::Config>> {
+pub(super) fn health_url(config: &AgentConfig) -> anyhow::Result<Option<http::Config>> {
     const CONNECTIONS_MAX: usize = 512;
     let listen = listeners(config, [&config.addresses.serves, &[]], None)?;
     Ok((!listen.is_empty()).then(|| http::Config {
@@ -86,13 +83,12 @@ pub(super) fn health_url(config: &config::AgentConfig) -> anyhow::Result<Option<
 
 /// Opens the listeners for Envoy.
 pub(super) fn bind_grpc(
-    config: &config::AgentConfig,
-    me: &Identity,
+    config: &AgentConfig,
     development: &Path,
 ) -> anyhow::Result<(XdsServer, Option<HttpsAcceptor>)> {
     let addresses = &config.addresses;
     let acceptor = match config.tls.grpc.clone() {
-        Some(tls) => acceptor(config, "gRPC", &addresses.grpc_tls, tls, me, development)?,
+        Some(tls) => acceptor(config, "gRPC", &addresses.grpc_tls, tls, development)?,
         None => None,
     };
     let listen = listeners(config, [&addresses.grpc, &addresses.grpc_tls], acceptor.as_ref())?;
@@ -103,14 +99,13 @@ pub(super) fn bind_grpc(
 
 /// Without an acceptor, the TCP addresses for TLS are left out.
 fn listeners(
-    config: &config::AgentConfig,
+    config: &AgentConfig,
     [plain, with_tls]: [&[ListenAddress]; 2],
     acceptor: Option<&HttpsAcceptor>,
 ) -> anyhow::Result<Vec<ListenConfig>> {
+    let plain = plain.iter().map(|address| (address, false));
     let mut listen = Vec::new();
-    for (address, has_tls) in
-        plain.iter().map(|it| (it, false)).chain(with_tls.iter().map(|it| (it, true)))
-    {
+    for (address, has_tls) in plain.chain(with_tls.iter().map(|address| (address, true))) {
         listen.extend(match address {
             ListenAddress::Tcp(addr) if has_tls => {
                 acceptor.map(|it| ListenConfig::Https(*addr, it.clone()))
@@ -124,7 +119,7 @@ fn listeners(
     Ok(listen)
 }
 
-fn pages(config: &config::AgentConfig, ui: &UiOptions) -> Arc<dyn WebPages> {
+fn pages(config: &AgentConfig, ui: &UiOptions) -> Arc<dyn WebPages> {
     Arc::new(WebUi::new(web_ui::Config {
         root: ui.content_path.clone(),
         dc: config.datacenter.clone(),
@@ -135,7 +130,7 @@ fn pages(config: &config::AgentConfig, ui: &UiOptions) -> Arc<dyn WebPages> {
 }
 
 /// Returns the maximum number of connections per client; 0 in the configuration means unlimited.
-pub(super) fn connections_max(config: &config::AgentConfig) -> usize {
+pub(super) fn connections_max(config: &AgentConfig) -> usize {
     match config.limits.http_max_conns_per_client {
         0 => usize::MAX,
         limit => usize::try_from(limit).unwrap_or(usize::MAX),
@@ -144,11 +139,10 @@ pub(super) fn connections_max(config: &config::AgentConfig) -> usize {
 
 /// Returns the certificate for an interface; `None` if nothing listens with TLS.
 fn acceptor(
-    config: &config::AgentConfig,
+    config: &AgentConfig,
     interface: &str,
     addresses: &[ListenAddress],
     tls: InterfaceTls,
-    me: &Identity,
     development: &Path,
 ) -> anyhow::Result<Option<HttpsAcceptor>> {
     let addrs: Vec<IpAddr> = addresses.iter().filter_map(ListenAddress::ip).collect();
@@ -176,7 +170,7 @@ fn acceptor(
         None => {
             let ca_file = development.join(local::CERTIFICATE_FILE);
             info!(ca_file = %ca_file.display(), "using a certificate of the development CA for {interface}");
-            local::bundle(development, me, &addrs, settings.clock)
+            local::bundle(development, &config.identity(), &addrs, settings.clock)
                 .and_then(|bundle| HttpsAcceptor::from_memory(bundle, settings))
                 .context("could not use the development CA")?
         }
@@ -185,7 +179,7 @@ fn acceptor(
     Ok(Some(acceptor))
 }
 
-fn headers(config: &config::AgentConfig) -> anyhow::Result<Vec<(HeaderName, HeaderValue)>> {
+fn headers(config: &AgentConfig) -> anyhow::Result<Vec<(HeaderName, HeaderValue)>> {
     let header = |(name, value): (&String, &String)| Ok((name.parse()?, value.parse()?));
     let mut headers: Vec<_> =
         config.http.response_headers.iter().map(header).collect::<anyhow::Result<_>>()?;
@@ -220,13 +214,10 @@ fn resolve_id(id: &str, what: &str, table: &Path) -> anyhow::Result<u32> {
         let found = fields.next() == Some(id);
         found.then(|| fields.nth(1)?.parse().ok()).flatten()
     });
-    match number {
-        Some(number) => Ok(number),
-        None => bail!(
-            "unix_sockets.{what} is {id:?}, but there is no such {what} in {}",
-            table.display()
-        ),
-    }
+    let table = table.display();
+    number.with_context(|| {
+        format!("unix_sockets.{what} is {id:?}, but there is no such {what} in {table}")
+    })
 }
 
 #[cfg(test)]
@@ -236,7 +227,7 @@ mod tests {
     use cli::config_text;
 
     use super::*;
-    use crate::config::flags::ConfigSources;
+    use crate::config::{self, flags::ConfigSources};
 
     /// Builds the settings for a configuration on a node that is only reachable from this machine.
     fn settings_for(body: &str) -> http::Config {
@@ -248,9 +239,8 @@ mod tests {
         let host = config::HostInfo { name: Some("n1".to_owned()), addresses: Vec::new() };
         let request = ConfigSources { dev: true, ..ConfigSources::default() };
         let config = config::build(&request, &[text], &host).unwrap().agent;
-        let me = Identity::new(config.datacenter.clone(), config.role, None);
         let development = tempfile::tempdir().unwrap();
-        settings(&config, &me, &development.path().join("ca")).unwrap().0
+        settings(&config, &development.path().join("ca")).unwrap().0
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::{
 };
 
 use anyhow::{bail, ensure};
+use futures::future::try_join_all;
 use lan_agent::{
     pool::{LanPool, LanPoolError},
     sockets::address::{AddressList, resolve, split},
@@ -57,10 +58,8 @@ pub struct JoinAddresses {
     server_port: u16,
 }
 
-pub(super) struct PoolJoiner {
-    lan: (JoinOptions, JoinTarget),
-    wan: Option<(JoinOptions, Federation)>,
-}
+/// The LAN pool, and on servers also the WAN pool.
+pub(super) struct PoolJoiner(Vec<(JoinOptions, JoinTarget)>);
 
 enum JoinTarget {
     Lan(LanPool, Box<JoinAddresses>),
@@ -90,24 +89,21 @@ impl JoinAddresses {
 
 impl PoolJoiner {
     pub(super) fn new(
-        (join, pool): (JoinOptions, LanPool),
-        wan: Option<(JoinOptions, Federation)>,
+        config: &AgentConfig,
         addresses: &JoinAddresses,
+        pool: LanPool,
+        federation: Option<Federation>,
     ) -> Self {
-        Self { lan: (join, JoinTarget::Lan(pool, Box::new(addresses.clone()))), wan }
+        let lan = (config.join.clone(), JoinTarget::Lan(pool, Box::new(addresses.clone())));
+        let wan =
+            federation.map(|federation| (config.join_wan.clone(), JoinTarget::Wan(federation)));
+        Self([lan].into_iter().chain(wan).collect())
     }
 
     /// Joins the pools. Only returns if the agent must stop because a join failed.
     pub(super) async fn run_until_failure(self) -> anyhow::Error {
-        let (join, target) = self.lan;
-        let lan = join_pool(join, target);
-        let wan = async {
-            match self.wan {
-                Some((join, federation)) => join_pool(join, JoinTarget::Wan(federation)).await,
-                None => Ok(()),
-            }
-        };
-        match tokio::try_join!(lan, wan) {
+        let joins = self.0.into_iter().map(|(join, target)| join_pool(join, target));
+        match try_join_all(joins).await {
             Ok(_) => std::future::pending().await,
             Err(error) => error,
         }

@@ -16,15 +16,11 @@ use certs::{
 use time::OffsetDateTime;
 use tracing::{info, warn};
 
-use crate::config::{self, agent::tls::CertificateFiles};
+use crate::config::{AgentConfig, agent::tls::CertificateFiles};
 
 /// `development` is the directory of the user's development CA.
-pub fn for_links(
-    config: &config::AgentConfig,
-    me: &Identity,
-    development: &Path,
-) -> anyhow::Result<KeyStore> {
-    let keys = match configured(config, me)? {
+pub fn for_links(config: &AgentConfig, development: &Path) -> anyhow::Result<KeyStore> {
+    let keys = match configured(config)? {
         Some(keys) => keys,
         None => {
             if let Some(reason) = config.missing_certificate() {
@@ -36,7 +32,7 @@ pub fn for_links(
                     "no certificates configured, using this user's development CA, which only works on this machine"
                 );
             }
-            local::keys(development, me, WallClock::System)
+            local::keys(development, &config.identity(), WallClock::System)
                 .context("could not use the development CA")?
         }
     };
@@ -45,10 +41,7 @@ pub fn for_links(
 }
 
 /// Reads the configured certificate or secret, and checks whether this node can use it.
-pub(super) fn configured(
-    config: &config::AgentConfig,
-    me: &Identity,
-) -> anyhow::Result<Option<KeyStore>> {
+pub(super) fn configured(config: &AgentConfig) -> anyhow::Result<Option<KeyStore>> {
     let domains = IdentityDomains::new(Some(&config.domain));
     let clock = WallClock::System;
     let keys = match (from_secret(config), &config.tls.link) {
@@ -60,16 +53,15 @@ pub(super) fn configured(
         Some(_) => "invalid certificate for links",
         None => "cannot use the shared secret",
     })?;
-    check(&keys, me, clock.now())?;
+    check(&keys, &config.identity(), clock.now())?;
     Ok(Some(keys))
 }
 
-pub(super) fn from_secret(config: &config::AgentConfig) -> Option<SecretKeys> {
+pub(super) fn from_secret(config: &AgentConfig) -> Option<SecretKeys> {
     let secret = config.tls.shared_secret.clone()?;
-    let me = Identity::new(config.datacenter.clone(), config.role, Some(config.node_name.clone()));
     Some(SecretKeys {
         secrets: secret.source,
-        subject: CertificateSubject::new(me),
+        subject: CertificateSubject::new(config.identity()),
         authorities: secret.ca,
         files: config.tls.link.as_ref().map(files),
     })

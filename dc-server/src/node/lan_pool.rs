@@ -1,46 +1,48 @@
 //! Starts the LAN pool, on servers with all segments.
 
-use std::{collections::BTreeSet, future::Future, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
 
-use lan_agent::pool::{self, LanPool, encryption::KeyRing, segments::SegmentConfig};
-use topology::{MemberProfile, gossip};
-
-use super::{Environment, gossip_keys};
-use crate::{
-    config::{self, agent::segments::SegmentOptions},
-    data_dir::DataDir,
+use lan_agent::{
+    pool::{self, LanPool, encryption::KeyRing, packets::UdpNetwork, segments::SegmentConfig},
+    servers::link_client::LinkStatePuller,
 };
+use topology::{MemberProfile, gossip::GossipConfig};
+use transport::LinkEndpoint;
 
-pub(super) fn bind_pool(
-    config: &config::AgentConfig,
-    environment: &Environment,
-    me: &MemberProfile,
-    data_dir: Option<&DataDir>,
-    puller: Arc<dyn pool::StatePuller>,
-) -> anyhow::Result<(LanPool, impl Future<Output = ()> + Send + 'static + use<>)> {
-    let settings = pool::Config {
-        me: me.clone(),
-        bind: config.addresses.lan.bind,
-        ring: KeyRing::parse(&gossip_keys::initial(config).keys)?,
-        expects_key: gossip_keys::expects_key(config),
-        join: config.join.retry.clone(),
-        retry_interval: config.join.interval,
-        roster: data_dir.map(|dir| dir.path().join("lan-roster.json")),
-        rejoin: config.rejoin_after_leave,
-        seed: environment.seed,
-        boot: environment.boot_ms,
-        gossip: gossip::GossipConfig {
-            reap_after: config.reconnect_timeout,
-            ..gossip::GossipConfig::lan()
-        },
-        rtt_measurement: pool::RttMeasurement::unless_disabled(config.disable_coordinates),
-    };
-    let segments = config.segments.iter().map(|segment| segment_config(config, segment)).collect();
-    let (pool, _addr, run) = LanPool::bind(settings, segments, &*environment.packets, puller)?;
-    Ok((pool, run))
+use super::{NodeBuilder, gossip_keys};
+use crate::config::{AgentConfig, agent::segments::SegmentOptions};
+
+impl NodeBuilder<'_> {
+    pub(super) fn start_pool(
+        &mut self,
+        me: MemberProfile,
+        link: &LinkEndpoint,
+    ) -> anyhow::Result<LanPool> {
+        let Self { config, environment, .. } = self;
+        let settings = pool::Config {
+            me,
+            bind: config.addresses.lan.bind,
+            ring: KeyRing::parse(&gossip_keys::initial(config).keys)?,
+            expects_key: gossip_keys::expects_key(config),
+            join: config.join.retry.clone(),
+            retry_interval: config.join.interval,
+            roster: config.data_file("lan-roster.json"),
+            rejoin: config.rejoin_after_leave,
+            seed: environment.seed,
+            boot: environment.boot_ms,
+            gossip: GossipConfig { reap_after: config.reconnect_timeout, ..GossipConfig::lan() },
+            rtt_measurement: pool::RttMeasurement::unless_disabled(config.disable_coordinates),
+        };
+        let segments =
+            config.segments.iter().map(|segment| segment_config(config, segment)).collect();
+        let puller = Arc::new(LinkStatePuller::new(link.clone()));
+        let (pool, _addr, run) = LanPool::bind(settings, segments, &UdpNetwork, puller)?;
+        self.tasks.add(run);
+        Ok(pool)
+    }
 }
 
-fn segment_config(config: &config::AgentConfig, segment: &SegmentOptions) -> SegmentConfig {
+fn segment_config(config: &AgentConfig, segment: &SegmentOptions) -> SegmentConfig {
     let endpoint = segment.endpoint(&config.addresses);
     let server_port = config.addresses.link.advertise.port();
     SegmentConfig {
@@ -53,7 +55,7 @@ fn segment_config(config: &config::AgentConfig, segment: &SegmentOptions) -> Seg
 
 /// Returns the further addresses at which a server accepts requests: those of segments with
 /// `rpc_listener`, unless the main address includes them.
-pub(super) fn segment_link_addresses(config: &config::AgentConfig) -> BTreeSet<SocketAddr> {
+pub(super) fn segment_link_addresses(config: &AgentConfig) -> BTreeSet<SocketAddr> {
     let own = config.addresses.link.bind;
     let segments = config.segments.iter().filter(|segment| segment.rpc_listener);
     let addrs = segments.map(|segment| segment.endpoint(&config.addresses).bind.ip());

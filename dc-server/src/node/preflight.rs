@@ -7,7 +7,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use certs::{ca::Authority, identity::Identity};
+use anyhow::Context;
+use certs::ca::Authority;
 use rustix::fs::{Access, access};
 
 use super::{interface, keys};
@@ -28,20 +29,17 @@ pub fn problems(config: &AgentConfig) -> Vec<String> {
 }
 
 fn certificates(config: &AgentConfig) -> Vec<String> {
-    let me = Identity::new(config.datacenter.clone(), config.role, Some(config.node_name.clone()));
-    let of_links = Some(keys::configured(config, &me).map(drop));
+    let of_links = Some(keys::configured(config).map(drop));
     let has_https =
         config.addresses.tls_http().next().is_none() || config.tls.https.files.is_some();
     // Without a configured certificate, this would create a development CA.
     let of_https = has_https.then(|| {
         let no_development_ca = Path::new("");
-        interface::settings(config, &me, no_development_ca).map(drop)
+        interface::settings(config, no_development_ca).map(drop)
     });
     let of_clients = config.issuance.as_ref().map(|issuance| {
         let authority = Authority::find(&issuance.ca, &issuance.ca_key_file);
-        authority.map(drop).map_err(|error| {
-            anyhow::Error::new(error).context("cannot issue certificates to client agents")
-        })
+        authority.map(drop).context("cannot issue certificates to client agents")
     });
     let results = [of_links, of_https, of_clients].into_iter().flatten();
     results.filter_map(|checked| Some(format!("{:#}", checked.err()?))).collect()
@@ -51,13 +49,8 @@ fn certificates(config: &AgentConfig) -> Vec<String> {
 /// may be running.
 fn addresses(config: &AgentConfig) -> Vec<String> {
     let agent = &config.addresses;
-    let segments = config.segments.iter().map(|segment| segment.endpoint(agent));
-    let endpoints = [Some(agent.lan), Some(agent.link), agent.wan].into_iter().flatten();
-    let gossip = endpoints.chain(segments).map(|endpoint| endpoint.bind);
-    let http = agent.http.iter().chain(&agent.https).filter_map(|listen| match listen {
-        ListenAddress::Tcp(addr) => Some(*addr),
-        ListenAddress::Unix(_) => None,
-    });
+    let gossip = config.endpoints().map(|endpoint| endpoint.bind);
+    let http = agent.http.iter().chain(&agent.https).filter_map(ListenAddress::tcp);
     let udp = gossip.chain(agent.dns.iter().copied()).map(|addr| (addr, Protocol::Udp));
     let tcp = http.chain(agent.dns.iter().copied()).map(|addr| (addr, Protocol::Tcp));
     udp.chain(tcp).filter_map(|(addr, protocol)| check_address(addr, protocol).err()).collect()

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::config::{
     self, ConfigErrors, HostInfo, LoadedConfig,
-    agent::AgentConfig,
+    agent::{AgentConfig, services::Definitions},
     flags::ConfigSources,
     reload::{ReloadPlan, check_overrides, plan},
 };
@@ -167,7 +167,7 @@ impl ReloadTargets {
     /// Updates the services and checks that are defined in files, and the tokens that they are
     /// registered with.
     fn reload_definitions(&self, last: &AgentConfig, new: &AgentConfig) -> Result<(), LocalError> {
-        let config::agent::services::Definitions { services, checks, .. } = new.definitions.clone();
+        let Definitions { services, checks, .. } = new.definitions.clone();
         let tokens = &self.agent.config.tokens;
         tokens.configure(new.acl.tokens.clone());
         self.agent

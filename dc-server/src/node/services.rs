@@ -1,6 +1,6 @@
 //! Services and checks of the node, and its entry in the catalog.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use api::catalog::{CatalogNode, StrMap, Text, fold};
 use lan_agent::{
@@ -11,15 +11,14 @@ use server::query::lan_segment::SEGMENT_META;
 use state::{catalog::CatalogPart, view::StateView, watch::WatchTopic};
 use topology::MemberProfile;
 
-use super::{BackgroundTask, Environment};
-use crate::{config, data_dir::DataDir};
+use super::Environment;
+use crate::config::{AgentConfig, agent::services::Definitions};
 
 /// Restores services and checks that were registered through the API, and adds those from the
 /// configuration.
 pub(super) fn open(
-    config: &config::AgentConfig,
+    config: &AgentConfig,
     me: &MemberProfile,
-    data_dir: Option<&DataDir>,
     runner: &CheckRunner,
 ) -> anyhow::Result<LocalServices> {
     let settings = local::Config {
@@ -31,16 +30,16 @@ pub(super) fn open(
         sidecar_ports: config.mesh.sidecar_ports.clone(),
         expose_ports: config.mesh.expose_ports.clone(),
     };
-    let store = data_dir.map(|dir| RegistrationStore::open(dir.path())).transpose()?;
+    let store = config.data_dir.as_deref().map(RegistrationStore::open).transpose()?;
     let local = LocalServices::new(settings, store, Arc::new(runner.clone()));
-    let config::agent::services::Definitions { services, checks, .. } = config.definitions.clone();
+    let Definitions { services, checks, .. } = config.definitions.clone();
     local.reload(services, checks)?;
     Ok(local)
 }
 
 /// Returns the settings for checks. TLS checks trust the system's certificate authorities, or those
 /// of the node if `agent_tls` is set.
-pub(super) fn checks(config: &config::AgentConfig, environment: &Environment) -> checks::Config {
+pub(super) fn checks(config: &AgentConfig, environment: &Environment) -> checks::Config {
     let credentials = match config.agent_certificate() {
         Some(pem) if config.checks.agent_tls => CheckCredentials {
             authorities: pem.ca,
@@ -52,24 +51,22 @@ pub(super) fn checks(config: &config::AgentConfig, environment: &Environment) ->
     checks::Config {
         seed: environment.seed,
         credentials,
-        docker: DockerHost::parse(environment.docker_host.as_deref().unwrap_or_default()),
+        docker: DockerHost::parse(&environment.docker_host),
         proxies: environment.proxies.clone(),
         connections: Default::default(),
     }
 }
 
 /// Returns the node's entry in the catalog.
-fn node(config: &config::AgentConfig, me: &MemberProfile) -> CatalogNode {
+fn node(config: &AgentConfig, me: &MemberProfile) -> CatalogNode {
     let advertised =
-        config.addresses.tagged.iter().map(|(tag, ip)| (text(tag), text(&ip.to_string())));
-    let configured =
-        config.tagged_addresses.iter().map(|(tag, address)| (text(tag), text(address)));
+        config.addresses.tagged.iter().map(|(tag, ip)| (Text::from(&**tag), ip.to_string().into()));
     CatalogNode {
-        name: text(me.name.as_str()),
-        id: text(&me.id.to_string()),
-        address: text(&me.addr.ip().to_string()),
+        name: me.name.as_str().into(),
+        id: me.id.to_string().into(),
+        address: me.addr.ip().to_string().into(),
         // As in Consul, `tagged_addresses` cannot change the advertised addresses.
-        tagged_addresses: configured.chain(advertised).collect(),
+        tagged_addresses: pairs(&config.tagged_addresses).chain(advertised).collect(),
         meta: meta(config),
         unconfirmed: None,
         sync_failure: None,
@@ -77,29 +74,29 @@ fn node(config: &config::AgentConfig, me: &MemberProfile) -> CatalogNode {
 }
 
 /// Returns the node's metadata for the catalog.
-pub(super) fn meta(config: &config::AgentConfig) -> StrMap {
-    let mut meta: StrMap =
-        config.node_meta.iter().map(|(name, value)| (text(name), text(value))).collect();
-    meta.insert(text(SEGMENT_META), text(&config.segment));
+pub(super) fn meta(config: &AgentConfig) -> StrMap {
+    let mut meta: StrMap = pairs(&config.node_meta).collect();
+    meta.insert(SEGMENT_META.into(), config.segment.as_str().into());
     meta
 }
 
-fn text(text: &str) -> Text {
-    text.into()
+fn pairs(map: &BTreeMap<String, String>) -> impl Iterator<Item = (Text, Text)> {
+    map.iter().map(|(name, value)| (name.as_str().into(), value.as_str().into()))
 }
 
 /// Registers the services of a server again as soon as its node is replaced in the catalog: by a restore, and
 /// afterwards by the leader if the snapshot has another ID for it.
-pub(super) fn sync_after_restores(view: &StateView, local: &LocalServices) -> BackgroundTask {
+pub(super) fn sync_after_restores(
+    view: StateView,
+    local: LocalServices,
+) -> impl Future<Output = ()> {
     let name = local.read(|state| state.node().name.clone());
     let watch = view.watches().watch(vec![WatchTopic::Catalog(CatalogPart::Node(fold(&name)))]);
-    let view = view.clone();
-    let local = local.clone();
     let version = move || {
         let state = view.load();
         (state.lineage(), state.catalog().host(&name).map(|host| host.node().create_index))
     };
-    Box::pin(async move {
+    async move {
         let mut known = version();
         loop {
             let changed = watch.changed();
@@ -109,5 +106,5 @@ pub(super) fn sync_after_restores(view: &StateView, local: &LocalServices) -> Ba
             }
             changed.await;
         }
-    })
+    }
 }

@@ -8,10 +8,7 @@ use anyhow::Context;
 use certs::resolver::HostResolver;
 use cli::{logging::SpanExport, release};
 use client::forward_proxy::ForwardProxies;
-use host::metrics::{
-    MetricsRegistry,
-    statsd::{StatsdDialect, StatsdFormat},
-};
+use host::metrics::statsd::{StatsdDialect, StatsdFormat};
 use lan_agent::telemetry::{
     sink::{MetricsSink, SinkTransport},
     traces::{self, ExportConfig},
@@ -19,32 +16,28 @@ use lan_agent::telemetry::{
 use primitives::text;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::Environment;
 use crate::config::agent::{AgentConfig, telemetry::OtlpOptions};
 
-/// Running exporters. Dropping them stops the export.
-pub struct Exporters {
-    _tasks: Vec<AbortOnDropHandle<()>>,
-}
-
-/// Starts all configured exporters.
+/// Starts all configured exporters. Dropping their tasks stops the export.
 pub fn start(
     config: &AgentConfig,
-    registry: &MetricsRegistry,
+    environment: &Environment,
     spans: &SpanExport,
-    proxies: &ForwardProxies,
-) -> anyhow::Result<Exporters> {
+) -> anyhow::Result<Vec<AbortOnDropHandle<()>>> {
+    let Environment { process, proxies, .. } = environment;
     let resolver = HostResolver::default();
-    let sinks = sinks(config).into_iter();
-    let mut tasks: Vec<_> = sinks
-        .map(|sink| tokio::spawn(sink.run(registry.clone(), resolver.clone())))
-        .map(AbortOnDropHandle::new)
-        .collect();
+    let mut tasks = Vec::new();
+    for sink in sinks(config) {
+        let export = sink.run(process.registry.clone(), resolver.clone());
+        tasks.push(AbortOnDropHandle::new(tokio::spawn(export)));
+    }
     if let Some(options) = &config.telemetry.otlp {
         let (queue, exporter) = traces::exporter(export_config(config, options, proxies)?);
         tasks.push(AbortOnDropHandle::new(tokio::spawn(exporter.run())));
         spans.start(queue);
     }
-    Ok(Exporters { _tasks: tasks })
+    Ok(tasks)
 }
 
 /// Returns the receivers of metrics.

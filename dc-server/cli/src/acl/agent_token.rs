@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::{CliCommand, Invocation, flags::ArgumentCount, response::ReadResponse, usage_error};
 
-pub(super) static COMMANDS: [CliCommand; 1] = [CliCommand {
+pub(super) const COMMAND: CliCommand = CliCommand {
     name: "acl set-agent-token",
     about: "Set a token that an agent uses",
     usage: "[options] TYPE TOKEN",
@@ -22,7 +22,7 @@ pub(super) static COMMANDS: [CliCommand; 1] = [CliCommand {
            TOKEN is the secret ID. \"@file\" reads it from a file, \"-\" from standard input.\n\n    \
            $ % acl set-agent-token agent @agent.token",
     ..CliCommand::for_agent(run)
-}];
+};
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let [name, argument] = call.args.positional.as_slice() else {
@@ -37,12 +37,8 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let secret = call.read_text(argument)?;
     // An empty argument removes the token, an empty file is a mistake.
     ensure!(argument.is_empty() || !secret.trim().is_empty(), "{argument} contains no token");
-    call.client()?
-        .put(
-            &format!("/v1/agent/token/{}", token.as_str()),
-            &[],
-            json!({ "Token": secret.trim() }).to_string(),
-        )
-        .read_body(format!("Failed to set the {name} token"))?;
+    let path = format!("/v1/agent/token/{}", token.as_str());
+    let body = json!({ "Token": secret.trim() }).to_string();
+    call.client()?.put(&path, &[], body).read_body(format!("Failed to set the {name} token"))?;
     call.print(format!("ACL token {name:?} set successfully"))
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{kinds, output};
 use crate::{CliCommand, FORMAT, Invocation, flags::ArgumentCount, response::ReadResponse};
 
-pub(super) static COMMANDS: [CliCommand; 1] = [CliCommand {
+pub(super) const COMMAND: CliCommand = CliCommand {
     name: "acl bootstrap",
     about: "Create the first management token",
     usage: "[options] [FILE]",
@@ -17,7 +17,7 @@ pub(super) static COMMANDS: [CliCommand; 1] = [CliCommand {
            $ uuidgen | % acl bootstrap -",
     flags: flags![FORMAT],
     ..CliCommand::for_datacenter(run)
-}];
+};
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     call.wants_json()?;

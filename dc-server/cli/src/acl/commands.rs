@@ -151,9 +151,8 @@ const CLONE: CliCommand = CliCommand {
 fn write_flags(kind: &RecordKind, command: WriteCommand) -> Vec<Flag> {
     let mut flags = input::flags(kind, command);
     if command == WriteCommand::Update {
-        let selecting = kind.lookup.flags().iter();
-        let selecting = selecting.filter(|flag| flags.iter().all(|other| other.name != flag.name));
-        let selecting: Vec<Flag> = selecting.copied().collect();
+        let mut selecting = kind.lookup.flags().to_vec();
+        selecting.retain(|flag| flags.iter().all(|other| other.name != flag.name));
         flags.extend(selecting);
         flags.push(NO_MERGE);
     }
@@ -226,8 +225,8 @@ fn delete(call: &mut Invocation<'_>, kind: &RecordKind) -> anyhow::Result<()> {
 }
 
 fn list(call: &mut Invocation<'_>, kind: &RecordKind) -> anyhow::Result<()> {
-    let response = call.client()?.get(kind.list_path, &[]);
-    let records: Value = response.read_json(format!("Error listing {}", kind.list_path))?;
+    let records: Value =
+        call.get_json(kind.list_path, &[], format!("Error listing {}", kind.list_path))?;
     output::print_list(call, kind, &records)
 }
 
@@ -236,13 +235,11 @@ fn clone(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let mut client = call.client()?;
     let (Selection::Id(id) | Selection::Name(id)) =
         lookup::select(&mut client, &kinds::TOKEN, call.args)?;
-    let description = call.args.value("description").unwrap_or_default();
+
+    let path = format!("{}/{id}/clone", kinds::TOKEN.path);
+    let body = json!({ "Description": call.args.value("description").unwrap_or_default() });
     let created: Value = client
-        .put(
-            &format!("{}/{id}/clone", kinds::TOKEN.path),
-            &[],
-            json!({ "Description": description }).to_string(),
-        )
+        .put(&path, &[], body.to_string())
         .read_json(format!("Error cloning token {id:?}"))?;
     output::print(call, &kinds::TOKEN, &created)
 }

@@ -6,7 +6,7 @@
 use host::log::escape::escape;
 use serde_json::{Value, json};
 
-use super::{kinds, lists, output, record::FieldValue, templated_policy};
+use super::{kinds, lists, output, templated_policy};
 use crate::{
     Invocation, JSON_INDENT,
     api_client::ApiClient,
@@ -28,10 +28,9 @@ pub(super) fn print(
     if call.wants_json()? {
         return call.print_indented(token, JSON_INDENT);
     }
-    let lists = kinds::TOKEN.fields.iter().filter(|it| matches!(it.value, FieldValue::List(_)));
     let mut head = token.clone();
-    for list in lists {
-        head[list.name] = Value::Null;
+    for list in kinds::TOKEN.lists() {
+        head[list.field] = Value::Null;
     }
     let with_metadata = call.args.is_set("meta");
     let mut writer =
@@ -57,7 +56,7 @@ struct TokenWriter<'a> {
     lines: Vec<String>,
 }
 
-impl TokenWriter<'_> {
+impl<'a> TokenWriter<'a> {
     fn line(&mut self, depth: usize, text: &str) {
         self.lines.push(format!("{}{text}", "\t".repeat(depth)));
     }
@@ -88,7 +87,9 @@ impl TokenWriter<'_> {
                 self.line(depth + 1, &format!("{prefix}{first}"));
                 lines.for_each(|line| self.line(depth + 2, &line));
                 let (template, variables) = template(entry);
-                self.generated_rules(template, &variables, depth + 2);
+                if let Ok(policy) = templated_policy::render(self.client, template, &variables) {
+                    self.rules(&policy, depth + 2);
+                }
             }
         }
     }
@@ -116,14 +117,6 @@ impl TokenWriter<'_> {
         self.lines.push(String::new());
     }
 
-    fn generated_rules(&mut self, template: &str, variables: &Value, depth: usize) {
-        if let Ok(policy) = templated_policy::render(self.client, template, variables) {
-            self.rules(&policy, depth);
-        }
-    }
-}
-
-impl<'a> TokenWriter<'a> {
     /// Returns the expanded records that a list of links refers to.
     fn linked(&self, holder: &Value, links: &str, expanded: &str) -> Vec<&'a Value> {
         let links = list(holder, links);

@@ -25,11 +25,8 @@ impl WriteCommand {
 pub(super) fn flags(kind: &RecordKind, command: WriteCommand) -> Vec<Flag> {
     let update = (command == WriteCommand::Update).then_some(kind.list_update);
     let fields = kind.fields.iter().filter(|field| command.has(field));
-    let lists = kind.fields.iter().filter_map(|field| match field.value {
-        FieldValue::List(list) => Some(list.command_flags(update)),
-        _ => None,
-    });
-    fields.filter_map(|field| field.flag).chain(lists.flatten()).collect()
+    let lists = kind.lists().flat_map(|list| list.command_flags(update));
+    fields.filter_map(|field| field.flag).chain(lists).collect()
 }
 
 /// Sets the fields of a record to the values of the flags. Other fields do not change.
@@ -84,14 +81,13 @@ fn value(call: &mut Invocation<'_>, field: &Field, flag: &str) -> anyhow::Result
 
 /// Reports missing fields by the names of their flags.
 fn check_required(kind: &RecordKind, record: &Map<String, Value>) -> anyhow::Result<()> {
-    let is_set = |field: &Field| record.get(field.name).is_some_and(|value| *value != json!(""));
+    let is_set = |name| record.get(name).is_some_and(|value| *value != json!(""));
     for field in kind.fields.iter().filter(|field| field.is_required) {
-        if let Some(flag) = field.flag.filter(|_| !is_set(field)) {
+        if let Some(flag) = field.flag.filter(|_| !is_set(field.name)) {
             bail!(usage_error(format!("Missing required -{} flag", flag.name)));
         }
     }
-    let mut lists = kind.fields.iter().filter(|it| matches!(it.value, FieldValue::List(_)));
-    if lists.clone().next().is_some() && !lists.any(is_set) {
+    if kind.lists().next().is_some() && !kind.lists().any(|list| is_set(list.field)) {
         bail!(usage_error(format!(
             "The {} would not permit anything: add policies, roles or identities, for example with -policy-name",
             kind.noun()

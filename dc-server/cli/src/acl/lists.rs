@@ -11,7 +11,7 @@ use super::{kinds, lookup, record::ListUpdate, templated_policy};
 use crate::{
     api_client::ApiClient,
     flags::{Flag, ParsedArgs},
-    response::{capitalized, plain, text},
+    response::{capitalized, joined, list, plain, text},
     usage_error,
 };
 
@@ -105,8 +105,7 @@ pub(super) static SERVICE_IDENTITIES: List = List {
     identity: &["ServiceName"],
     show: |entry| {
         let name = text(entry, "ServiceName");
-        let places = datacenters(entry);
-        vec![format!("{name} (Datacenters: {places})")]
+        vec![format!("{name} (Datacenters: {})", datacenters(entry))]
     },
 };
 
@@ -178,10 +177,8 @@ impl List {
         let mut flags: Vec<Flag> = self.flags.iter().map(|flag| flag.plain).collect();
         if let Some(update) = update {
             for flag in self.flags {
-                let append = flag.append;
-                let replace = flag.replace;
-                flags.extend((has_both || update == ListUpdate::Replace).then_some(append));
-                flags.extend((has_both || update == ListUpdate::Append).then_some(replace));
+                flags.extend((has_both || update == ListUpdate::Replace).then_some(flag.append));
+                flags.extend((has_both || update == ListUpdate::Append).then_some(flag.replace));
             }
             if !self.merge.is_empty() {
                 flags.push(Flag::bool(self.merge, "Deprecated: use the append flags."));
@@ -286,7 +283,9 @@ fn node_identity(text: &str) -> anyhow::Result<Vec<Value>> {
 
 /// Lists the datacenters of an identity.
 pub(super) fn datacenters(entry: &Value) -> String {
-    let names = entry["Datacenters"].as_array().into_iter().flatten().map(plain);
-    let names: Vec<String> = names.collect();
-    if names.is_empty() { "all".to_owned() } else { names.join(", ") }
+    if list(entry, "Datacenters").is_empty() {
+        "all".to_owned()
+    } else {
+        joined(&entry["Datacenters"])
+    }
 }

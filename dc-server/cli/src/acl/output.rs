@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::record::{Field, FieldValue, RecordKind, Shown};
 use crate::{
     Invocation, JSON_INDENT,
-    response::{plain, text},
+    response::{joined, plain, text},
 };
 
 /// Width of the labels in lists with headings.
@@ -46,21 +46,18 @@ pub(super) fn print_list(
     }
     let with_metadata = call.args.is_set("meta");
     for (i, record) in records.as_array().into_iter().flatten().enumerate() {
-        let lines: Vec<String> = match kind.heading {
-            None => {
-                let separator = (i > 0).then(String::new).into_iter();
-                separator.chain(details(kind, record, with_metadata)).collect()
-            }
-            Some(heading) => {
-                let fields = kind.fields.iter().filter(|field| field.name != heading);
-                let lines = fields.flat_map(|field| {
-                    lines(field, record, LISTED_LABEL_WIDTH, View::Listed, with_metadata)
-                });
-                let heading = format!("{}:", text(record, heading));
-                [heading].into_iter().chain(lines.map(|line| format!("{INDENT}{line}"))).collect()
-            }
+        let Some(heading) = kind.heading else {
+            let separator = if i > 0 { "\n" } else { "" };
+            call.print(format!("{separator}{}", details(kind, record, with_metadata).join("\n")))?;
+            continue;
         };
-        call.print(lines.join("\n"))?;
+
+        call.print(format!("{}:", text(record, heading)))?;
+        for field in kind.fields.iter().filter(|field| field.name != heading) {
+            for line in lines(field, record, LISTED_LABEL_WIDTH, View::Listed, with_metadata) {
+                call.print(format!("{INDENT}{line}"))?;
+            }
+        }
     }
     Ok(())
 }
@@ -100,10 +97,7 @@ fn lines(
         }
         FieldValue::Time => line(go_time(&plain(value))),
         FieldValue::Hash => line(hexadecimal(&plain(value))),
-        FieldValue::Texts => {
-            let texts: Vec<String> = value.as_array().into_iter().flatten().map(plain).collect();
-            line(texts.join(", "))
-        }
+        FieldValue::Texts => line(joined(value)),
         FieldValue::Variables => line(variables(value)),
         FieldValue::Document => vec![heading, plain(value)],
         FieldValue::Json => vec![heading, format!("{value:#}")],

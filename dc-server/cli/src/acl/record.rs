@@ -31,6 +31,13 @@ impl RecordKind {
     pub(super) fn noun(&self) -> String {
         self.title.to_lowercase()
     }
+
+    pub(super) fn lists(&self) -> impl Iterator<Item = &'static List> {
+        self.fields.iter().filter_map(|field| match field.value {
+            FieldValue::List(list) => Some(list),
+            _ => None,
+        })
+    }
 }
 
 /// How commands select a record.

@@ -48,34 +48,33 @@ pub(super) static COMMANDS: [CliCommand; 3] = [
         usage: "-name NAME [-var NAME:VALUE] [options]",
         help: "Shows the policy that a templated policy creates.\n\n    \
                $ % acl templated-policy preview -name builtin/service -var name:web",
-        flags: || {
-            let file = "HCL or JSON file with a templated policy and its variables.";
-            vec![NAME, lists::VARIABLE, Flag::new("file=path", file), FORMAT]
+        flags: flags! {
+            NAME,
+            lists::VARIABLE,
+            "file=path" => "HCL or JSON file with a templated policy and its variables.",
+            FORMAT,
         },
         ..CliCommand::for_datacenter(preview)
     },
 ];
 
 fn list(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let policies: Map<String, Value> = call
-        .client()?
-        .get("/v1/acl/templated-policies", &[])
-        .read_json("Error listing templated policies")?;
-    let mut names: Vec<&String> = policies.keys().collect();
+    let policies: Map<String, Value> =
+        call.get_json("/v1/acl/templated-policies", &[], "Error listing templated policies")?;
+    let mut names: Vec<&str> = policies.keys().map(String::as_str).collect();
     names.sort();
     if call.wants_json()? {
         call.print_indented(&policies, JSON_INDENT)
     } else {
-        call.print(names.into_iter().cloned().collect::<Vec<_>>().join("\n"))
+        call.print(names.join("\n"))
     }
 }
 
 fn read(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let name = call.required_flag("name")?;
-    let policy: Value = call
-        .client()?
-        .get(&format!("/v1/acl/templated-policy/name/{name}"), &[])
-        .read_json(format!("Error reading templated policy {name:?}"))?;
+    let path = format!("/v1/acl/templated-policy/name/{name}");
+    let policy: Value =
+        call.get_json(&path, &[], format!("Error reading templated policy {name:?}"))?;
     if call.wants_json()? {
         return call.print_indented(&policy, JSON_INDENT);
     }
@@ -86,11 +85,8 @@ fn read(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
     let schema = text(&policy, "Schema").trim();
     let variables = variables(schema);
-    lines.push(if variables.is_empty() {
-        "Input variables: None".to_owned()
-    } else {
-        "Input variables:".to_owned()
-    });
+    let none = if variables.is_empty() { " None" } else { "" };
+    lines.push(format!("Input variables:{none}"));
     let mut example = format!("\t{} acl token create -templated-policy {name}", call.program);
     for (name, description) in variables {
         example.push_str(&format!(" -var {}:VALUE", name.to_lowercase()));

@@ -46,14 +46,12 @@ impl AwsEnvironment {
 impl HttpSend for Sender {
     async fn http_send(&self, request: Request<Bytes>) -> reqsign_core::Result<Response<Bytes>> {
         let mut request = AwsRequest::from_http(request)?;
-        let response = match self {
-            Sender::Service(environment) => request.send_with_retries(environment).await?,
-            Sender::Metadata(environment) => {
-                request.timeout = METADATA_TIMEOUT;
-                request.may_use_proxy = false;
-                request.send_with_retries(environment).await?
-            }
-        };
+        let (Sender::Service(environment) | Sender::Metadata(environment)) = self;
+        if let Sender::Metadata(_) = self {
+            request.timeout = METADATA_TIMEOUT;
+            request.may_use_proxy = false;
+        }
+        let response = request.send_with_retries(environment).await?;
         Ok(Response::builder().status(response.status).body(response.body.into())?)
     }
 }

@@ -46,7 +46,8 @@ impl CaptureDir {
 
     /// Creates the archive, removes the directory, and returns the path of the archive.
     pub(super) fn pack(self) -> anyhow::Result<PathBuf> {
-        let archive = with_suffix(&self.0, ".tar.gz");
+        let mut archive = self.0.clone();
+        archive.as_mut_os_string().push(".tar.gz");
         self.write_archive(&archive).with_context(|| {
             let archive = archive.display();
             let files = self.0.display();
@@ -62,12 +63,6 @@ impl CaptureDir {
         archive.append_dir_all(self.0.file_name().unwrap_or_default(), &self.0)?;
         archive.into_inner()?.finish()?.publish()
     }
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut path = path.as_os_str().to_owned();
-    path.push(suffix);
-    path.into()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use std::{cell::RefCell, io::Write, time::Duration};
 
 use answers::agent::AgentVersion;
-use anyhow::{Context, anyhow};
+use anyhow::{Context, ensure};
 use client::{AgentConnection, ApiRequest};
 use futures::future::join_all;
 use serde_json::Value;
@@ -43,6 +43,7 @@ const STATE: [StateFile; 8] = [
 pub(super) struct Capture<'a> {
     agent: &'a AgentConnection,
     dir: &'a CaptureDir,
+    options: &'a DebugOptions,
     errors: RefCell<Vec<String>>,
 }
 
@@ -55,39 +56,29 @@ pub(super) async fn agent_version(agent: &AgentConnection) -> anyhow::Result<Str
 }
 
 impl<'a> Capture<'a> {
-    pub(super) fn new(agent: &'a AgentConnection, dir: &'a CaptureDir) -> Self {
-        Self { agent, dir, errors: RefCell::default() }
+    pub(super) fn new(
+        agent: &'a AgentConnection,
+        dir: &'a CaptureDir,
+        options: &'a DebugOptions,
+    ) -> Self {
+        Self { agent, dir, options, errors: RefCell::default() }
     }
 
-    /// Returns what could not be captured, and why.
-    pub(super) fn into_errors(self) -> Vec<String> {
-        self.errors.into_inner()
-    }
-
-    /// Captures everything until the end of the duration or a signal.
-    pub(super) async fn run(&self, options: &DebugOptions) -> anyhow::Result<()> {
+    /// Captures everything until the end of the duration or a signal. Returns what could not be captured, and why.
+    pub(super) async fn run(self) -> anyhow::Result<Vec<String>> {
+        let options = self.options;
         let mut interrupt = Interrupt::listen()?;
         let end = Instant::now() + options.duration;
-        let is_wanted = |target: &str| options.targets.contains(&target);
         let capture = async {
-            let once = STATE.iter().filter(|(target, ..)| is_wanted(target));
-            let once = join_all(once.map(|(_, file, path, query)| self.save(file, path, query)));
-            let metrics = async {
-                if is_wanted("metrics") {
-                    self.record("metrics.json", self.metrics(options.interval, end).await);
-                }
-            };
-            let log = async {
-                if is_wanted("logs") {
-                    self.record("consul.log", self.log(end).await);
-                }
-            };
-            let profile = async {
-                if is_wanted("pprof") {
-                    self.record("profile.prof", self.profile(options.duration).await);
-                }
-            };
-            tokio::join!(once, metrics, log, profile);
+            let once = join_all(STATE.map(|(target, file, path, query)| {
+                self.record(target, file, self.save(file, path, query))
+            }));
+            tokio::join!(
+                once,
+                self.record("metrics", "metrics.json", self.metrics(options.interval, end)),
+                self.record("logs", "consul.log", self.log(end)),
+                self.record("pprof", "profile.prof", self.profile(options.duration)),
+            );
         };
         tokio::select! {
             biased;
@@ -96,23 +87,28 @@ impl<'a> Capture<'a> {
             }
             () = capture => {}
         }
-        Ok(())
+        Ok(self.errors.into_inner())
     }
 
-    fn record(&self, file: &str, result: anyhow::Result<()>) {
-        if let Err(error) = result {
+    /// Runs a capture if its target is wanted, and records its error.
+    async fn record(
+        &self,
+        target: &str,
+        file: &str,
+        capture: impl Future<Output = anyhow::Result<()>>,
+    ) {
+        if self.options.targets.contains(&target)
+            && let Err(error) = capture.await
+        {
             self.errors.borrow_mut().push(format!("{file}: {error:#}"));
         }
     }
 
     /// Saves a response with indented JSON.
-    async fn save(&self, file: &str, path: &str, query: &[(&str, &str)]) {
-        let saved = async {
-            let request = ApiRequest::get(path, query);
-            let response = self.agent.another().send(request, REQUEST_TIMEOUT).await?;
-            self.dir.write_json(file, &response.json()?)
-        };
-        self.record(file, saved.await);
+    async fn save(&self, file: &str, path: &str, query: &[(&str, &str)]) -> anyhow::Result<()> {
+        let request = ApiRequest::get(path, query);
+        let response = self.agent.another().send(request, REQUEST_TIMEOUT).await?;
+        self.dir.write_json(file, &response.json()?)
     }
 
     /// Writes all metrics in one line per interval. Continues after errors, because the agent may
@@ -151,9 +147,10 @@ impl<'a> Capture<'a> {
             };
             let text = received?.context("the agent closed the stream")?;
             len += text.len();
-            if len > LOG_LEN_MAX {
-                return Err(anyhow!("the log is incomplete: it has more than {LOG_LEN_MAX} bytes"));
-            }
+            ensure!(
+                len <= LOG_LEN_MAX,
+                "the log is incomplete: it has more than {LOG_LEN_MAX} bytes"
+            );
             file.write_all(&text)?;
         }
     }

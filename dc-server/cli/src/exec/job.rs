@@ -10,7 +10,7 @@ use std::{
 };
 
 use answers::CreatedRecord;
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use api::remote_exec::{JobKeys, JobSpec, NodeKey, REMOTE_EXEC};
 use bytes::Bytes;
 use hyper::StatusCode;
@@ -35,9 +35,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A session with the job that it locks.
 pub(super) struct Job {
-    client: ApiClient,
+    pub(super) client: ApiClient,
     renewal: SessionRenewal,
-    keys: JobKeys,
+    pub(super) keys: JobKeys,
     /// The keys whose values were printed.
     seen: BTreeSet<String>,
     /// Index of the last list of keys; `None` before the first one.
@@ -58,14 +58,6 @@ impl Job {
         let renewal = SessionRenewal::start(renewing, &created.id)?;
         let keys = JobKeys { prefix: prefix.to_owned(), session: created.id };
         Ok(Self { client, renewal, keys, seen: BTreeSet::new(), index: None })
-    }
-
-    pub(super) fn session(&self) -> &str {
-        &self.keys.session
-    }
-
-    pub(super) fn pause(&mut self, pause: Duration) -> Completion {
-        self.client.pause(pause)
     }
 
     /// Stores what to run.
@@ -102,7 +94,7 @@ impl Job {
             if remaining.is_zero() {
                 return Ok(Completion::Finished);
             }
-            for error in self.renewal.failures() {
+            for error in self.renewal.failures.try_iter() {
                 writeln!(io.err, "Session renew failed: {error:#}")?;
             }
             match self.print_new(results, remaining, io) {
@@ -177,11 +169,9 @@ impl Job {
     /// Destroys the session. This deletes all keys, and stops the commands that are still running.
     pub(super) fn end(mut self) -> anyhow::Result<()> {
         let path = format!("/v1/session/destroy/{}", self.keys.session);
-        let destroyed = self.client.put(&path, &[], "").and_then(|response| response.ok());
-        destroyed.map(drop).with_context(|| {
-            let ttl = duration::format(SESSION_TTL);
-            format!("could not destroy the session, it ends within {ttl}")
-        })
+        let ttl = duration::format(SESSION_TTL);
+        let failed = format!("could not destroy the session, it ends within {ttl}");
+        self.client.put(&path, &[], "").read_body(failed).map(drop)
     }
 }
 
@@ -190,6 +180,7 @@ impl Job {
 struct SessionRenewal {
     /// Never used: dropping it ends the thread.
     _running: Sender<()>,
+    /// Has the first error since it was last read.
     failures: Receiver<anyhow::Error>,
 }
 
@@ -209,10 +200,5 @@ impl SessionRenewal {
         };
         thread::Builder::new().name("session".to_owned()).spawn(renew)?;
         Ok(Self { _running: running, failures })
-    }
-
-    /// Returns the first error since the last call.
-    fn failures(&self) -> impl Iterator<Item = anyhow::Error> {
-        self.failures.try_iter()
     }
 }

@@ -16,7 +16,7 @@ use crate::{
     api_client::ApiClient,
     document::Document,
     response::ReadResponse,
-    table::{columns, known, row},
+    table::{self, known},
 };
 
 /// Number of rows below the status.
@@ -62,36 +62,29 @@ fn fetch(
     client: &mut ApiClient,
     parameters: &[(&str, &str)],
 ) -> anyhow::Result<(ErrorRates, Value)> {
-    let mut query = parameters.to_vec();
-    query.extend(call.args.parameters(&["service"]));
-    client
-        .get("/v1/federation/failover/errors", &query)
-        .read_with_json("Error reading the error rates")
+    let query = [parameters, &call.args.parameters(&["service"])].concat();
+    let response = client.get("/v1/federation/failover/errors", &query);
+    response.read_with_json("Error reading the error rates")
 }
 
 fn format_rates(answer: &ErrorRates, rates: &[ErrorRate]) -> Document {
-    let mut rows = vec![row([
-        "Service",
-        "Answered by",
-        "Reported by",
-        "Requests",
-        "Errors",
-        "Latency",
-        "Action",
-    ])];
-    for rate in rates {
-        let percent = (rate.requests > 0).then(|| rate.percent());
-        let callers = rate.callers.as_ref().map(|dc| format!("callers in {dc}"));
-        rows.push(row([
-            &rate.service,
-            rate.datacenter.as_str(),
-            callers.as_deref().unwrap_or("instances"),
-            &rate.requests.to_string(),
-            &known(percent, |percent| format!("{percent:.1} %")),
-            &known(rate.latency_ms, |latency| format!("{latency} ms")),
-            &known(rate.action.as_ref(), String::clone),
-        ]));
-    }
+    let reporter = |rate: &&ErrorRate| match &rate.callers {
+        Some(dc) => format!("callers in {dc}"),
+        None => "instances".to_owned(),
+    };
+    let percent = |rate: &ErrorRate| (rate.requests > 0).then(|| rate.percent());
+    let table = table::format(
+        rates,
+        &[
+            ("Service", &|rate| rate.service.to_string()),
+            ("Answered by", &|rate| rate.datacenter.to_string()),
+            ("Reported by", &reporter),
+            ("Requests", &|rate| rate.requests.to_string()),
+            ("Errors", &|rate| known(percent(rate), |percent| format!("{percent:.1} %"))),
+            ("Latency", &|rate| known(rate.latency_ms, |latency| format!("{latency} ms"))),
+            ("Action", &|rate| known(rate.action.as_ref(), String::clone)),
+        ],
+    );
 
     let mut gaps: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for rate in rates {
@@ -99,8 +92,8 @@ fn format_rates(answer: &ErrorRates, rates: &[ErrorRate]) -> Document {
             gaps.entry(gap).or_default().insert(&rate.service);
         }
     }
-    let mut text = Document::from(format!("Requests in the last {} s:\n", answer.window_seconds))
-        + columns(&rows);
+    let mut text =
+        Document::from(format!("Requests in the last {} s:\n", answer.window_seconds)) + table;
     for (gap, services) in gaps {
         text = text + format!("\nNot checked for {}: {gap}", Vec::from_iter(services).join(", "));
     }

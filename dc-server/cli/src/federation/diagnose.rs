@@ -10,7 +10,7 @@ use crate::{
     ArgumentCount, CliCommand, FORMAT, Invocation,
     document::Document,
     response::ReadResponse,
-    table::{EMPTY_CELL, columns, known, row},
+    table::{self, known},
     usage_error,
 };
 
@@ -59,18 +59,6 @@ fn format_diagnosis(Diagnosis { from, paths }: &Diagnosis) -> Document {
         )
         .into();
     }
-    let titles = row([
-        "Server",
-        "Address",
-        "UDP",
-        "TCP",
-        "Largest packet",
-        "Loss",
-        "Round trip",
-        "Certificate",
-        "Clock",
-    ]);
-    let rows: Vec<_> = std::iter::once(titles).chain(paths.iter().map(path_row)).collect();
     let problems = paths.iter().flat_map(|path| {
         let name = path.server.as_ref().unwrap_or(&path.address);
         path.problems.iter().map(move |problem| format!("\n  - {name}: {}", escape(problem)))
@@ -79,28 +67,29 @@ fn format_diagnosis(Diagnosis { from, paths }: &Diagnosis) -> Document {
         problems if problems.is_empty() => "No problems found.".to_owned(),
         problems => format!("Problems:{problems}"),
     };
-    Document::from(format!("Paths from {from}:\n\n")) + columns(&rows) + "\n\n" + summary
+    Document::from(format!("Paths from {from}:\n\n")) + path_table(paths) + "\n\n" + summary
 }
 
-fn path_row(path: &TestedPath) -> Vec<String> {
-    let certificate = path.certificate_expires_ms.map_or_else(
-        || path.certificate.to_string(),
-        |expiry| {
-            format!(
-                "valid until {}",
-                format_time(expiry, format_description!("[year]-[month]-[day]"))
-            )
-        },
-    );
-    row([
-        path.server.as_deref().unwrap_or(EMPTY_CELL),
-        &path.address,
-        &path.udp.to_string(),
-        &path.tcp.to_string(),
-        &known(path.largest_packet, |len| len.to_string()),
-        &known(path.loss_percent, |percent| format!("{percent} %")),
-        &known(path.rtt_ms, |ms| format!("{ms:.1} ms")),
-        &certificate,
-        &known(path.clock_ahead_ms, |ms| format!("{:+.3} s", ms as f64 / 1000.0)),
-    ])
+fn path_table(paths: &[TestedPath]) -> Document {
+    let date = format_description!("[year]-[month]-[day]");
+    let certificate = |path: &&TestedPath| match path.certificate_expires_ms {
+        Some(expiry) => format!("valid until {}", format_time(expiry, date)),
+        None => path.certificate.to_string(),
+    };
+    table::format(
+        paths,
+        &[
+            ("Server", &|path| known(path.server.as_ref(), String::clone)),
+            ("Address", &|path| path.address.clone()),
+            ("UDP", &|path| path.udp.to_string()),
+            ("TCP", &|path| path.tcp.to_string()),
+            ("Largest packet", &|path| known(path.largest_packet, |len| len.to_string())),
+            ("Loss", &|path| known(path.loss_percent, |percent| format!("{percent} %"))),
+            ("Round trip", &|path| known(path.rtt_ms, |ms| format!("{ms:.1} ms"))),
+            ("Certificate", &certificate),
+            ("Clock", &|path| {
+                known(path.clock_ahead_ms, |ms| format!("{:+.3} s", ms as f64 / 1000.0))
+            }),
+        ],
+    )
 }

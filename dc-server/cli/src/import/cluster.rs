@@ -176,45 +176,54 @@ impl Cluster {
         now_ms: u64,
     ) -> anyhow::Result<Inventory> {
         let mut inventory = Inventory::default();
-        if kind == RecordKind::Key {
-            let mut keys = std::mem::take(&mut self.keys);
-            keys.update(self).await?;
-            (inventory.records, self.keys) = (keys.records.clone(), keys);
-            return Ok(inventory);
-        }
-        if kind == RecordKind::Intention {
-            return intentions::read(self).await;
-        }
-        if kind == RecordKind::Catalog {
-            return catalog::read(self, now_ms).await;
-        }
-        for json in self.list(kind).await? {
+        let records = match kind {
+            RecordKind::Policy => {
+                self.list(kind, "/v1/acl/policies", "/v1/acl/policy/", "ID").await?
+            }
+            RecordKind::Token => {
+                self.list(kind, "/v1/acl/tokens", "/v1/acl/token/", "AccessorID").await?
+            }
+            RecordKind::AuthMethod => {
+                self.list(kind, "/v1/acl/auth-methods", "/v1/acl/auth-method/", "Name").await?
+            }
+            RecordKind::Role => self.items("/v1/acl/roles").await?,
+            RecordKind::BindingRule => self.items("/v1/acl/binding-rules").await?,
+            RecordKind::Query => self.items("/v1/query").await?,
+            RecordKind::ConfigEntry => self.config_entries().await?,
+            RecordKind::Intention => return intentions::read(self).await,
+            RecordKind::Catalog => return catalog::read(self, now_ms).await,
+            RecordKind::Key => {
+                let mut keys = std::mem::take(&mut self.keys);
+                keys.update(self).await?;
+                (inventory.records, self.keys) = (keys.records.clone(), keys);
+                return Ok(inventory);
+            }
+        };
+
+        for json in records {
             inventory.add(kind, &json, now_ms);
         }
         Ok(inventory)
     }
 
-    async fn list(&mut self, kind: RecordKind) -> anyhow::Result<Vec<Value>> {
-        let (list, path, id) = match kind {
-            RecordKind::Policy => ("/v1/acl/policies", "/v1/acl/policy/", "ID"),
-            RecordKind::Token => ("/v1/acl/tokens", "/v1/acl/token/", "AccessorID"),
-            RecordKind::AuthMethod => ("/v1/acl/auth-methods", "/v1/acl/auth-method/", "Name"),
-            RecordKind::Role => return self.items("/v1/acl/roles").await,
-            RecordKind::BindingRule => return self.items("/v1/acl/binding-rules").await,
-            RecordKind::Query => return self.items("/v1/query").await,
-            RecordKind::Key => return self.items("/v1/kv/?recurse").await,
-            RecordKind::Intention => return self.items(intentions::LIST).await,
-            RecordKind::Catalog => unreachable!("the catalog has no single list"),
-            RecordKind::ConfigEntry => {
-                let mut entries = Vec::new();
-                for kind in ENTRY_KINDS {
-                    entries.extend(self.items(&format!("/v1/config/{kind}")).await?);
-                }
-                // Consul 1.8 does not know this kind.
-                entries.extend(intentions::list(self, &format!("/v1/config/{MESH}")).await?);
-                return Ok(entries);
-            }
-        };
+    async fn config_entries(&mut self) -> anyhow::Result<Vec<Value>> {
+        let mut entries = Vec::new();
+        for kind in ENTRY_KINDS {
+            entries.extend(self.items(&format!("/v1/config/{kind}")).await?);
+        }
+        // Consul 1.8 does not know this kind.
+        entries.extend(intentions::list(self, &format!("/v1/config/{MESH}")).await?);
+        Ok(entries)
+    }
+
+    /// Reads records that `list` does not contain completely. Each one is at `path`, followed by its field `id`.
+    async fn list(
+        &mut self,
+        kind: RecordKind,
+        list: &str,
+        path: &str,
+        id: &str,
+    ) -> anyhow::Result<Vec<Value>> {
         for _ in 0..READS_MAX {
             let listed = self.items(list).await?;
             if let Some(complete) = self.complete(kind, &listed, path, id).await? {
@@ -275,20 +284,29 @@ impl Cluster {
         paths: Vec<String>,
         query: &str,
     ) -> anyhow::Result<Vec<ApiResponse>> {
-        let count = self.connections.len();
-        let paths = &paths;
-        let shares = self.connections.iter_mut().enumerate().map(|(at, connection)| async move {
-            let mut responses = Vec::new();
-            for (position, path) in paths.iter().enumerate().skip(at).step_by(count) {
-                responses.push((position, get(connection, path, query).await?));
-            }
-            anyhow::Ok(responses)
-        });
-        let shares = try_join_all(shares).await;
-        let shares = shares.with_context(|| format!("cannot read from {}", self.name))?;
-        let responses: BTreeMap<usize, ApiResponse> = shares.into_iter().flatten().collect();
-        Ok(responses.into_values().collect())
+        let get = async |connection: &mut _, path: &String| get(connection, path, query).await;
+        let responses = distribute(&mut self.connections, &paths, get).await;
+        responses.with_context(|| format!("cannot read from {}", self.name))
     }
+}
+
+/// Sends the requests for all items, one at a time on each connection. The results have the order of the items.
+pub(super) async fn distribute<T, R>(
+    connections: &mut [AgentConnection],
+    items: &[T],
+    send: impl AsyncFn(&mut AgentConnection, &T) -> anyhow::Result<R>,
+) -> anyhow::Result<Vec<R>> {
+    let count = connections.len();
+    let shares = connections.iter_mut().enumerate().map(async |(first, connection)| {
+        let mut results = Vec::new();
+        for (position, item) in items.iter().enumerate().skip(first).step_by(count) {
+            results.push((position, send(connection, item).await?));
+        }
+        anyhow::Ok(results)
+    });
+
+    let results = BTreeMap::from_iter(try_join_all(shares).await?.into_iter().flatten());
+    Ok(results.into_values().collect())
 }
 
 async fn get(

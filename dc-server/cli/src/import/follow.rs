@@ -7,7 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::Write,
-    pin::{Pin, pin},
+    pin::pin,
     time::Duration,
 };
 
@@ -64,8 +64,6 @@ struct Watch {
     index: u64,
 }
 
-type WatchFuture = Pin<Box<dyn Future<Output = (Watch, anyhow::Result<()>)>>>;
-
 /// Returns the result of the last comparison, and the changes since the interrupt.
 pub(super) async fn run(
     call: &mut Invocation<'_>,
@@ -78,7 +76,8 @@ pub(super) async fn run(
         for (kind, path) in
             WATCHED.into_iter().filter(|(it, _)| transfer.preflight.kinds.contains(it))
         {
-            let mut watch = Watch::new(transfer, kind, path);
+            let connection = transfer.consul.connections[0].another();
+            let mut watch = Watch { kind, path, connection, index: 0 };
             watch.poll().await?;
             watches.push(watch);
         }
@@ -90,7 +89,7 @@ pub(super) async fn run(
     call.show(report::summary(&first, &transfer.preflight.notes, transfer.mode))?;
     call.print("\nCopying changes. Ctrl-C copies the last ones and exits.")?;
     call.io.out.flush()?;
-    follow(call, transfer, (watches, &first), &mut interrupt).await?;
+    follow(call, transfer, watches, &first, &mut interrupt).await?;
     let mut last = TransferResult::default();
     let finished = async {
         // After this quick pass, the first full comparison usually finds nothing.
@@ -119,7 +118,8 @@ pub(super) async fn unless_interrupted<T>(
 async fn follow(
     call: &mut Invocation<'_>,
     transfer: &mut Transfer,
-    (watches, first): (Vec<Watch>, &TransferResult),
+    watches: Vec<Watch>,
+    first: &TransferResult,
     interrupt: &mut Interrupt,
 ) -> anyhow::Result<()> {
     let mut watches: FuturesUnordered<_> = watches.into_iter().map(Watch::changed).collect();
@@ -264,29 +264,21 @@ impl Messages {
 }
 
 impl Watch {
-    fn new(transfer: &Transfer, kind: RecordKind, path: &'static str) -> Self {
-        Self { kind, path, connection: transfer.consul.connections[0].another(), index: 0 }
-    }
-
     /// Waits until the index of the list has changed, or until the list cannot be read.
-    fn changed(mut self) -> WatchFuture {
-        Box::pin(async move {
-            loop {
-                let known = self.index;
-                let started = Instant::now();
-                match self.poll().await {
-                    Ok(()) if self.index != known => return (self, Ok(())),
-                    Ok(()) => {
-                        // Some lists have no blocking queries.
-                        sleep_until(started + POLL_INTERVAL).await;
-                    }
-                    Err(error) => {
-                        sleep(PAUSE_MIN).await;
-                        return (self, Err(error));
-                    }
+    async fn changed(mut self) -> (Self, anyhow::Result<()>) {
+        loop {
+            let known = self.index;
+            let started = Instant::now();
+            match self.poll().await {
+                Ok(()) if self.index != known => return (self, Ok(())),
+                // Some lists have no blocking queries.
+                Ok(()) => sleep_until(started + POLL_INTERVAL).await,
+                Err(error) => {
+                    sleep(PAUSE_MIN).await;
+                    return (self, Err(error));
                 }
             }
-        })
+        }
     }
 
     async fn poll(&mut self) -> anyhow::Result<()> {

@@ -98,7 +98,7 @@ pub(super) async fn check_catalog(
     }
     Ok(Preflight {
         datacenter: to,
-        source: servers.iter().map(|server| text(server, "ID").to_owned()).collect(),
+        source: texts(&servers, "ID"),
         is_primary: false,
         scope: ImportScope::Catalog,
         kinds: vec![RecordKind::Catalog],
@@ -142,11 +142,7 @@ pub(super) async fn check_source(
             has_acls(consul, "-from-token").await?;
             servers(consul, "ID").await?
         }
-        ImportScope::Catalog => servers_in_catalog(consul)
-            .await?
-            .iter()
-            .map(|server| text(server, "ID").to_owned())
-            .collect(),
+        ImportScope::Catalog => texts(&servers_in_catalog(consul).await?, "ID"),
     };
     ensure!(
         servers.iter().any(|server| preflight.source.contains(server)),
@@ -193,7 +189,11 @@ async fn datacenters(cluster: &mut Cluster) -> anyhow::Result<(String, String)> 
 async fn servers(cluster: &mut Cluster, field: &str) -> anyhow::Result<Vec<String>> {
     // After a restore, the catalog lacks them for a minute.
     let raft = cluster.json("/v1/operator/raft/configuration").await?;
-    Ok(list(&raft, "Servers").iter().map(|server| text(server, field).to_owned()).collect())
+    Ok(texts(list(&raft, "Servers"), field))
+}
+
+fn texts(records: &[Value], field: &str) -> Vec<String> {
+    records.iter().map(|record| text(record, field).to_owned()).collect()
 }
 
 impl Preflight {

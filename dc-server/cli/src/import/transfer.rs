@@ -139,12 +139,6 @@ impl Transfer {
         Ok(())
     }
 
-    pub(super) async fn copy_all(&mut self) -> anyhow::Result<TransferResult> {
-        let mut result = TransferResult::default();
-        self.settle(&mut result).await?;
-        Ok(result)
-    }
-
     pub(super) async fn copy(&mut self, kind: RecordKind) -> anyhow::Result<KindReport> {
         let (mut consul, mut causeway) = self.read(kind).await?;
         let has_leases = self.preflight.scope == ImportScope::Catalog;

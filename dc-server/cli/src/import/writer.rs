@@ -11,12 +11,11 @@ use anyhow::Context;
 use api::wrapped_base64;
 use bytes::Bytes;
 use client::{AgentConnection, ApiRequest};
-use futures::future::try_join_all;
 use hyper::Method;
 use serde_json::{Value, json};
 
 use super::{
-    cluster::{Cluster, RESPONSE_TIMEOUT},
+    cluster::{Cluster, RESPONSE_TIMEOUT, distribute},
     record::{Record, RecordContent, RecordKind},
 };
 
@@ -57,19 +56,11 @@ pub(super) async fn apply(
     // Services must follow their node, and routers and splitters the defaults and resolvers.
     let is_ordered = matches!(kind, RecordKind::Catalog | RecordKind::ConfigEntry);
     let count = if is_ordered { 1 } else { cluster.connections.len() };
-    let batches = &batches;
-    let shares =
-        cluster.connections[..count].iter_mut().enumerate().map(|(at, connection)| async move {
-            let mut outcomes = Vec::new();
-            for (position, batch) in batches.iter().enumerate().skip(at).step_by(count) {
-                outcomes.push((position, apply_batch(connection, kind, batch).await?));
-            }
-            anyhow::Ok(outcomes)
-        });
-    let shares = try_join_all(shares).await.context("cannot write to Causeway")?;
-    let mut outcomes: Vec<_> = shares.into_iter().flatten().collect();
-    outcomes.sort_by_key(|(position, _)| *position);
-    Ok(outcomes.into_iter().flat_map(|(_, outcomes)| outcomes).collect())
+    let send = async |connection: &mut _, batch: &&[Change<'_>]| {
+        apply_batch(connection, kind, batch).await
+    };
+    let outcomes = distribute(&mut cluster.connections[..count], &batches, send).await;
+    Ok(outcomes.context("cannot write to Causeway")?.concat())
 }
 
 /// Splits changes into transactions, but not between neighbours that belong together. A group or a value that exceeds the

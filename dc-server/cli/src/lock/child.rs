@@ -7,7 +7,7 @@
 //! kernel would suspend it. Then only the program itself is stopped, and not its children.
 
 use std::{
-    ffi::{OsStr, OsString},
+    ffi::OsString,
     io,
     io::IsTerminal,
     process::{ExitStatus, Stdio},
@@ -15,7 +15,6 @@ use std::{
     time::Duration,
 };
 
-use host::programs;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use tokio::{
     process::{Child, Command},
@@ -23,6 +22,7 @@ use tokio::{
 };
 
 use super::watchdog::Watchdog;
+use crate::program;
 
 /// How often to check whether the remaining processes of a group have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -56,19 +56,7 @@ impl LockChild {
     /// `fence`: the fencing number of the lock, if it has one.
     pub(super) fn start(spec: &ProgramSpec, fence: Option<u64>) -> io::Result<Self> {
         let uses_terminal = spec.pass_stdin && io::stdin().is_terminal();
-        let mut command = match (&spec.shell, spec.args.split_first()) {
-            (Some(shell), _) => {
-                let mut command: Command = programs::command(shell);
-                command.arg("-c").arg(spec.args.join(OsStr::new(" ")));
-                command
-            }
-            (None, Some((program, args))) => {
-                let mut command: Command = programs::command(program);
-                command.args(args);
-                command
-            }
-            (None, None) => return Err(io::Error::other("no program")),
-        };
+        let mut command: Command = program::command(spec.shell.as_deref(), &spec.args);
         command.env("CONSUL_LOCK_HELD", "true");
         if let Some(fence) = fence {
             command.env("CAUSEWAY_LOCK_FENCE", fence.to_string());

@@ -20,7 +20,7 @@ use super::{
     LockJob,
     child::LockChild,
     engine::{LockEngine, Outcome, Output, Settings, StopReason},
-    exchange::{LockExchange, wait_until},
+    exchange::LockExchange,
 };
 
 /// Signals that end the command. The program receives them too.
@@ -83,12 +83,10 @@ impl Driver<'_> {
                     output => self.carry_out(output).await,
                 }
             }
-            let wake_at = engine.wake_at();
             outputs = tokio::select! {
-                // If this process was suspended, a lost lock must be noticed before its effects.
+                // The timer of the engine comes first.
                 biased;
-                () = wait_until(wake_at) => engine.on_time(Instant::now()),
-                answer = self.exchange.next() => answer.handle(&mut engine, Instant::now()),
+                outputs = self.exchange.drive(&mut engine) => outputs,
                 status = self.program.ended() => {
                     self.finish_program(status).await;
                     engine.on_child_exit(Instant::now())

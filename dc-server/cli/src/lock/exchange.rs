@@ -7,6 +7,7 @@ use std::{
 };
 
 use client::AgentConnection;
+use futures::future::OptionFuture;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -28,11 +29,6 @@ pub(super) struct LockExchange {
 type KeysResult = Result<KeysAnswer, RequestError>;
 /// With the time at which the request was sent.
 type SessionResult = (Instant, Result<SessionAnswer, RequestError>);
-
-pub(super) enum LockAnswer {
-    Keys(KeysResult),
-    Session(SessionResult),
-}
 
 /// At most one request at a time.
 struct Requests<A> {
@@ -77,12 +73,16 @@ impl LockExchange {
         None
     }
 
-    /// Waits for the next answer. Can be canceled and called again.
-    pub(super) async fn next(&mut self) -> LockAnswer {
+    /// Waits for the engine's timer or for the next answer, and returns what the engine then decides. Can be canceled and
+    /// called again.
+    pub(super) async fn drive(&mut self, engine: &mut LockEngine) -> Vec<Output> {
+        let timer = OptionFuture::from(engine.wake_at().map(sleep_until));
         tokio::select! {
+            // If this process was suspended, a lost lock must be noticed before its effects.
             biased;
-            answer = self.about_session.next() => LockAnswer::Session(answer),
-            answer = self.about_keys.next() => LockAnswer::Keys(answer),
+            Some(()) = timer => engine.on_time(Instant::now()),
+            (sent, answer) = self.about_session.next() => engine.on_session(Instant::now(), sent, answer),
+            answer = self.about_keys.next() => engine.on_keys(Instant::now(), answer),
         }
     }
 
@@ -92,16 +92,6 @@ impl LockExchange {
 
     fn send_session(&mut self, request: LockRequest) {
         self.about_session.start(async move |agent| (Instant::now(), request.session(agent).await));
-    }
-}
-
-impl LockAnswer {
-    /// Returns what to do next.
-    pub(super) fn handle(self, engine: &mut LockEngine, now: Instant) -> Vec<Output> {
-        match self {
-            Self::Keys(answer) => engine.on_keys(now, answer),
-            Self::Session((sent, answer)) => engine.on_session(now, sent, answer),
-        }
     }
 }
 
@@ -122,13 +112,5 @@ impl<A: 'static> Requests<A> {
         let (agent, answer) = outstanding.await;
         (self.agent, self.outstanding) = (agent, None);
         answer
-    }
-}
-
-/// Waits until the engine has to be called ([`LockEngine::on_time`]).
-pub(super) async fn wait_until(time: Option<Instant>) {
-    match time {
-        Some(time) => sleep_until(time).await,
-        None => pending().await,
     }
 }

@@ -3,39 +3,29 @@
 //! Unlike a program of `causeway lock`, the task may overlap with the next holder for a moment: it
 //! is asked to stop when the lock is lost, but nothing ends it by force.
 
-use std::{
-    future::{Future, pending},
-    pin::Pin,
-};
-
 use anyhow::anyhow;
 use client::AgentConnection;
+use futures::future::OptionFuture;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::{
     engine::{LockEngine, LockError, Output, Settings, StopReason},
-    exchange::{LockExchange, wait_until},
+    exchange::LockExchange,
     keys::LockKeys,
 };
-
-/// A task that is running, or `None`.
-type RunningTask<'a, T> = Option<Pin<Box<dyn Future<Output = T> + 'a>>>;
 
 /// Waits for the lock at a key, runs the task and releases the lock. The task receives a token that
 /// is canceled when the lock is lost, or with `shutdown`; it must end soon after. Returns its
 /// result, or `None` if it never had the lock.
-pub(crate) async fn run_locked<'a, T: 'a, F>(
+pub(crate) async fn run_locked<T>(
     agent: AgentConnection,
     key: &str,
     session_name: &str,
     shutdown: &CancellationToken,
-    task: impl FnOnce(CancellationToken) -> F,
-) -> anyhow::Result<Option<T>>
-where
-    F: Future<Output = T> + 'a,
-{
+    task: impl AsyncFnOnce(CancellationToken) -> T,
+) -> anyhow::Result<Option<T>> {
     let keys = LockKeys::Exclusive { key: key.to_owned() };
     let started = LockExchange::start(agent, keys.clone(), session_name.to_owned()).await;
     let (mut exchange, session) =
@@ -44,7 +34,7 @@ where
     let (mut engine, first) = LockEngine::start(keys, settings, session);
     let stop = shutdown.child_token();
     let mut task = Some(task);
-    let mut running = None as RunningTask<'a, T>;
+    let mut running = None;
     let mut result = None;
     let mut is_shutting_down = false;
     let mut outputs = vec![first];
@@ -52,7 +42,7 @@ where
         for output in outputs {
             match exchange.send(output) {
                 Some(Output::StartChild { .. }) => {
-                    running = task.take().map(|task| Box::pin(task(stop.clone())) as _);
+                    running = task.take().map(|task| Box::pin(task(stop.clone())));
                 }
                 Some(Output::StopChild(reason)) => {
                     if let StopReason::Lost(reason) = reason {
@@ -72,9 +62,8 @@ where
         }
         outputs = tokio::select! {
             biased;
-            () = wait_until(engine.wake_at()) => engine.on_time(Instant::now()),
-            answer = exchange.next() => answer.handle(&mut engine, Instant::now()),
-            ended = end_of(&mut running) => {
+            outputs = exchange.drive(&mut engine) => outputs,
+            Some(ended) = OptionFuture::from(running.as_mut()) => {
                 (running, result) = (None, Some(ended));
                 engine.on_child_exit(Instant::now())
             }
@@ -83,12 +72,5 @@ where
                 engine.on_shutdown(Instant::now())
             }
         };
-    }
-}
-
-async fn end_of<T>(running: &mut RunningTask<'_, T>) -> T {
-    match running {
-        Some(task) => task.await,
-        None => pending().await,
     }
 }

@@ -6,7 +6,7 @@ use host::log::escape::escape;
 use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// Writes each message as one line without characters that control a terminal.
+/// Writes each message as one line without characters that control a terminal. Wraps a writer, or what makes writers.
 pub(super) struct EscapedLines<M> {
     pub(super) output: M,
     /// Whether to colour the lines. Only this module does: escape sequences that are already in a line
@@ -14,24 +14,19 @@ pub(super) struct EscapedLines<M> {
     pub(super) colours: bool,
 }
 
-pub(super) struct EscapedLine<W> {
-    output: W,
-    colours: bool,
-}
-
 impl<'a, M: MakeWriter<'a>> MakeWriter<'a> for EscapedLines<M> {
-    type Writer = EscapedLine<M::Writer>;
+    type Writer = EscapedLines<M::Writer>;
 
     fn make_writer(&'a self) -> Self::Writer {
-        EscapedLine { output: self.output.make_writer(), colours: self.colours }
+        EscapedLines { output: self.output.make_writer(), colours: self.colours }
     }
 
     fn make_writer_for(&'a self, meta: &Metadata<'_>) -> Self::Writer {
-        EscapedLine { output: self.output.make_writer_for(meta), colours: self.colours }
+        EscapedLines { output: self.output.make_writer_for(meta), colours: self.colours }
     }
 }
 
-impl<W: Write> Write for EscapedLine<W> {
+impl<W: Write> Write for EscapedLines<W> {
     /// `message` is complete, and ends with a line break.
     fn write(&mut self, message: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(message);

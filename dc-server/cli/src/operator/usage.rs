@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use answers::operator::{DatacenterUsage, Usage};
 
-use super::super::{CliCommand, Invocation, table::columns};
-use crate::response::ReadResponse;
+use crate::{CliCommand, Invocation, table::columns};
 
 pub(crate) const INSTANCES: CliCommand = CliCommand {
     name: "operator usage instances",
@@ -27,10 +26,8 @@ fn instances(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         anyhow::bail!("Cannot specify both -billable and -connect flags");
     }
     let query: &[(&str, &str)] = if all { &[("global", "")] } else { &[] };
-    let Usage { usage, .. } = call
-        .client()?
-        .get("/v1/operator/usage", query)
-        .read_json("Error fetching usage information")?;
+    let Usage { usage, .. } =
+        call.get_json("/v1/operator/usage", query, "Error fetching usage information")?;
     if !connect {
         let total: usize = usage.values().map(|dc| dc.billable_service_instances).sum();
         call.print(format!("Billable Service Instances Total: {total}"))?;

@@ -98,30 +98,25 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     if let Err(reason) = left_root {
         warn!("the snapshot agent runs as root: {reason:#}");
     }
-    let connections = Connections { agent, source };
-    runtime.block_on(async {
-        match settings.interval {
-            Some(interval) => {
-                run_daemon(connections, storage, &settings, interval, datacenter).await
-            }
-            None => save_once(connections, storage, &settings, datacenter).await,
-        }
-    })
+    let agent = SnapshotAgent { settings: &settings, agent, source, storage, datacenter };
+    match settings.interval {
+        Some(interval) => runtime.block_on(run_daemon(agent, interval)),
+        None => runtime.block_on(save_once(agent)),
+    }
 }
 
-/// Connections to the agent.
-struct Connections {
+struct SnapshotAgent<'a> {
+    settings: &'a Settings,
     agent: AgentConnection,
     /// For the snapshots, with the options `-stale` and `-datacenter`.
     source: AgentConnection,
+    storage: Storage,
+    /// The value of `-datacenter`.
+    datacenter: Option<String>,
 }
 
-async fn save_once(
-    Connections { agent, source }: Connections,
-    storage: Storage,
-    settings: &Settings,
-    datacenter: Option<String>,
-) -> anyhow::Result<()> {
+async fn save_once(own: SnapshotAgent<'_>) -> anyhow::Result<()> {
+    let SnapshotAgent { settings, agent, source, storage, datacenter } = own;
     let mut interrupt = Interrupt::listen()?;
     let stop = CancellationToken::new();
     let saving = async {
@@ -129,7 +124,7 @@ async fn save_once(
             Some(datacenter) => datacenter,
             None => local_datacenter(agent).await?,
         };
-        Saver::new(source, datacenter, storage, settings).save(&stop).await.map(drop)
+        Saver { agent: source, datacenter, storage, settings }.save(&stop).await.map(drop)
     };
     tokio::select! {
         outcome = saving => outcome,
@@ -138,13 +133,8 @@ async fn save_once(
 }
 
 /// Saves snapshots until the process is asked to stop.
-async fn run_daemon(
-    Connections { agent, source }: Connections,
-    storage: Storage,
-    settings: &Settings,
-    interval: Duration,
-    datacenter: Option<String>,
-) -> anyhow::Result<()> {
+async fn run_daemon(own: SnapshotAgent<'_>, interval: Duration) -> anyhow::Result<()> {
+    let SnapshotAgent { settings, agent, source, storage, datacenter } = own;
     let mut interrupt = Interrupt::listen()?;
     info!("snapshot agent running");
     let local = async {
@@ -167,11 +157,11 @@ async fn run_daemon(
         );
     }
     let (status, statuses) = watch::channel(SavingStatus::Standby);
-    let saver = Saver::new(source, local, storage, settings);
+    let saver = Saver { agent: source, datacenter: local, storage, settings };
     let mut registration = Registration::new(agent.another(), settings);
     let shutdown = CancellationToken::new();
     tokio::select! {
-        () = save_in_turns(agent, saver, settings, interval, &status, &shutdown) => {}
+        () = save_in_turns(agent, saver, interval, &status, &shutdown) => {}
         never = registration.run(statuses) => match never {},
         never = cancel_when_interrupted(&mut interrupt, &shutdown) => match never {},
     }
@@ -182,21 +172,17 @@ async fn run_daemon(
 /// Saves snapshots whenever this agent has the lock, until the shutdown.
 async fn save_in_turns(
     agent: AgentConnection,
-    mut saver: Saver,
-    settings: &Settings,
+    mut saver: Saver<'_>,
     interval: Duration,
     status: &watch::Sender<SavingStatus>,
     shutdown: &CancellationToken,
 ) {
-    let max_failures = settings.max_failures;
+    let Settings { lock_key: key, max_failures, .. } = saver.settings;
     while !shutdown.is_cancelled() {
-        info!(key = settings.lock_key, "waiting to obtain leadership");
-        let key = &settings.lock_key;
+        info!(key, "waiting to obtain leadership");
         let session = "Consul Snapshot Agent";
-        let outcome = run_locked(agent.another(), key, session, shutdown, |stop| {
-            saver.run(interval, max_failures, status, stop)
-        });
-        let outcome = outcome.await;
+        let save = async |stop| saver.run(interval, status, stop).await;
+        let outcome = run_locked(agent.another(), key, session, shutdown, save).await;
         status.send_if_modified(SavingStatus::end_leadership);
         match outcome {
             Ok(Some(StopReason::Failures)) => {
@@ -205,10 +191,7 @@ async fn save_in_turns(
             Ok(Some(StopReason::Stopped) | None) => {}
             Err(error) => warn!(error = format!("{error:#}"), "could not obtain leadership"),
         }
-        tokio::select! {
-            () = shutdown.cancelled() => {}
-            () = sleep(RETRY_DELAY) => {}
-        }
+        shutdown.run_until_cancelled(sleep(RETRY_DELAY)).await;
     }
 }
 

@@ -9,11 +9,11 @@ use state::{
     snapshot::gzip,
 };
 
-use super::{reader::read_start, save::open_error};
+use super::reader::{open_file, read_start};
 
 /// Opens a file if it is a snapshot of Consul. `None` for other files.
 pub fn open(path: &Path) -> anyhow::Result<Option<File>> {
-    let mut file = File::open(path).map_err(|error| open_error(path, &error))?;
+    let mut file = open_file(path)?;
     let start = read_start(&mut file, path)?;
     if !start.starts_with(GZIP) || gzip::is_gzipped(&start) {
         return Ok(None);

@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
+use client::go_error_text;
 use flate2::read::MultiGzDecoder;
 use state::snapshot::{
     frames::{Frame, FrameReader, SnapshotFormatError},
@@ -14,20 +15,14 @@ use state::snapshot::{
     sections::FrameContent,
 };
 
-use super::save::open_error;
-
 /// Size of the parts that are read from the file.
 const CHUNK_LEN: usize = 256 * 1024;
 
-/// The content of a file.
-type Content = Box<dyn Read + Send>;
-
-/// Returns the content of a file, decompressed if it is a compressed snapshot of Causeway.
-fn content(mut file: File, path: &Path) -> anyhow::Result<Content> {
-    let start = read_start(&mut file, path)?;
-    let is_gzipped = gzip::is_gzipped(&start);
-    let whole = Cursor::new(start).chain(file);
-    Ok(if is_gzipped { Box::new(MultiGzDecoder::new(whole)) } else { Box::new(whole) })
+/// An error has the form of Consul's.
+pub(super) fn open_file(path: &Path) -> anyhow::Result<File> {
+    File::open(path).map_err(|error| {
+        anyhow!("Error opening snapshot file: open {}: {}", path.display(), go_error_text(&error))
+    })
 }
 
 /// Reads enough of a file to tell its format.
@@ -40,7 +35,8 @@ pub(super) fn read_start(file: &mut File, path: &Path) -> anyhow::Result<Vec<u8>
 
 /// A file that is verified while it is read.
 pub struct SnapshotReader {
-    content: Content,
+    /// Decompressed if the file is a compressed snapshot of Causeway.
+    content: Box<dyn Read + Send>,
     name: String,
     frames: FrameReader,
     len: u64,
@@ -48,14 +44,19 @@ pub struct SnapshotReader {
 
 impl SnapshotReader {
     pub fn open(path: &Path) -> anyhow::Result<Self> {
-        let file = File::open(path).map_err(|error| open_error(path, &error))?;
-        Self::new(file, path)
+        Self::new(open_file(path)?, path)
     }
 
     /// Reads an open file. Errors contain `path`.
-    pub fn new(file: File, path: &Path) -> anyhow::Result<Self> {
+    pub fn new(mut file: File, path: &Path) -> anyhow::Result<Self> {
+        let start = read_start(&mut file, path)?;
+        let is_gzipped = gzip::is_gzipped(&start);
+        let whole = Cursor::new(start).chain(file);
+        let content: Box<dyn Read + Send> =
+            if is_gzipped { Box::new(MultiGzDecoder::new(whole)) } else { Box::new(whole) };
+
         let name = path.display().to_string();
-        Ok(Self { content: content(file, path)?, name, frames: FrameReader::default(), len: 0 })
+        Ok(Self { content, name, frames: FrameReader::default(), len: 0 })
     }
 
     /// Returns the next frame; `None` after the last one, if the whole file is valid.
@@ -74,6 +75,12 @@ impl SnapshotReader {
             self.frames.feed(&chunk[..len]);
             self.len += len as u64;
         }
+    }
+
+    /// Reads the rest of the file, and returns the length of the whole content.
+    pub(super) fn verify(mut self) -> anyhow::Result<u64> {
+        while self.next_frame()?.is_some() {}
+        Ok(self.len)
     }
 
     /// Returns the next frame, decoded.

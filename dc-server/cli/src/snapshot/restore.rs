@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io::{Read, Write},
-    path::{Path, PathBuf},
+    path::Path,
     time::Duration,
 };
 
@@ -17,7 +17,10 @@ use futures::stream;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 
-use super::{consul, reader::SnapshotReader, save::open_error};
+use super::{
+    consul,
+    reader::{SnapshotReader, open_file},
+};
 use crate::{ArgumentCount, CliCommand, Invocation, response::ReadResponse};
 
 /// Time for everything but the transfer.
@@ -58,9 +61,9 @@ pub(crate) const COMMAND: CliCommand = CliCommand {
 };
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let path = call.working_dir.join(PathBuf::from(call.required_argument("FILE")?));
+    let path = call.file_argument()?;
     let len = verify(&path)?;
-    let file = File::open(&path).map_err(|error| open_error(&path, &error))?;
+    let file = open_file(&path)?;
 
     let is_dry_run = call.args.is_set("dry-run");
     let route = if is_dry_run { "/v1/snapshot/dry-run" } else { "/v1/snapshot" };
@@ -139,9 +142,7 @@ fn verify(path: &Path) -> anyhow::Result<u64> {
         return Ok(file.metadata()?.len());
     }
 
-    let mut snapshot = SnapshotReader::open(path)?;
-    while snapshot.next_frame()?.is_some() {}
-    Ok(snapshot.bytes_read())
+    SnapshotReader::open(path)?.verify()
 }
 
 /// Describes which records of Consul were restored.

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, anyhow, bail};
 use bytes::Bytes;
-use client::{AgentConnection, ApiRequest, go_error_text};
+use client::{AgentConnection, ApiRequest};
 use flate2::{
     Compression,
     write::{GzDecoder, GzEncoder},
@@ -149,8 +149,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         if !is_file {
             bail!("-append-filename requires a file name, not standard output");
         }
-        let agent = call.client()?.get("/v1/agent/self", &[]).and_then(|agent| agent.json());
-        let agent = agent.map_err(|error| anyhow!("Error querying agent: {error:#}"))?;
+        let agent = call.get_json("/v1/agent/self", &[], "Error querying agent")?;
         let datacenter = call.args.text("datacenter");
         path = file_name::with_details(&path, &details, &agent, datacenter);
     }
@@ -197,8 +196,7 @@ pub(crate) async fn to_file(
     let saved = saved.await?;
     match (file.stored().with_context(|| failure("write", path))?, format) {
         (Some(stored), SnapshotFormat::Causeway) => {
-            let mut stored = SnapshotReader::new(stored, path)?;
-            while stored.next_frame()?.is_some() {}
+            SnapshotReader::new(stored, path)?.verify()?;
         }
         (Some(stored), SnapshotFormat::Consul) => {
             consul::inspect(&stored, path, |_| {})?;
@@ -239,9 +237,4 @@ pub(crate) async fn receive(
 
 fn failure(what: &str, path: &Path) -> String {
     format!("cannot {what} {}", path.display())
-}
-
-/// Returns an error in the form of Consul.
-pub(super) fn open_error(path: &Path, error: &io::Error) -> anyhow::Error {
-    anyhow!("Error opening snapshot file: open {}: {}", path.display(), go_error_text(error))
 }

@@ -25,14 +25,16 @@ const DETAILS: &str = "`causeway federation status` (datacenters), `causeway fai
 
 /// In a pipe, each paragraph is one line.
 pub(super) fn answer_width(call: &Invocation<'_>) -> usize {
-    let terminal = call.io.out.terminal();
-    terminal
+    call.io
+        .out
+        .terminal
         .map_or(usize::MAX, |terminal| terminal.width.saturating_sub(INDENT).max(ANSWER_WIDTH_MIN))
 }
 
 pub(super) fn format_summary(summary: &Summary, width: usize) -> Document {
-    let mut parts =
-        Vec::from_iter(summary.problems.iter().map(|problem| format_problem(problem, width)));
+    let mut parts = Vec::from_iter(
+        summary.problems.iter().map(|problem| format_answers(problem, &problem.answers(), width)),
+    );
     if summary.problems.is_empty() {
         parts.push(with_facts(
             heading(summary.state, &summary.headline, width),
@@ -67,13 +69,9 @@ fn with_facts(above: Document, facts: &[Note], width: usize) -> Document {
     facts.iter().fold(above, |above, fact| above + answer(&fact.subject, [&*fact.text], width))
 }
 
-fn format_problem(problem: &Finding, width: usize) -> Document {
-    format_answers(problem, &problem.answers(), width)
-}
-
-/// Only answers what is wrong, and what to do.
-pub(super) fn format_briefly(problem: &Finding, width: usize) -> Document {
-    format_answers(problem, &problem.answers()[..1], width)
+/// Only answers what is wrong and what to do, without the effects on callers.
+pub(crate) fn brief(call: &Invocation<'_>, problem: &Finding) -> Document {
+    format_answers(problem, &problem.answers()[..1], answer_width(call))
 }
 
 fn format_answers(problem: &Finding, answers: &[(&str, &[String])], width: usize) -> Document {

@@ -7,7 +7,7 @@ use cli::account;
 use rustix::fs::Access;
 
 use crate::{
-    config::{AgentConfig, LoadedConfig, agent::addresses::ListenAddress, flags::ConfigSources},
+    config::{AgentConfig, LoadedConfig, flags::ConfigSources},
     data_dir::{self, ownership},
     node::preflight,
 };
@@ -48,12 +48,8 @@ pub(super) fn leave_root(
 /// Fails with the reasons why this process could not run the agent.
 pub(super) fn check_access(loaded: &LoadedConfig) -> anyhow::Result<()> {
     let config = &loaded.agent;
-    let addresses = &config.addresses;
-    let listeners = addresses.plain_http().chain(addresses.tls_http()).chain(&addresses.grpc);
-    let socket_dirs = listeners.filter_map(|address| match address {
-        ListenAddress::Unix(path) => path.parent(),
-        ListenAddress::Tcp(_) => None,
-    });
+    let listeners = config.addresses.all_http().chain(&config.addresses.grpc);
+    let socket_dirs = listeners.filter_map(|address| address.socket_file()?.parent());
     let runs_scripts = config.checks.local_scripts || config.checks.remote_scripts;
     let log_file = config.log.file.as_ref().map(|file| file.file_path());
     let written = socket_dirs

@@ -124,12 +124,7 @@ impl AclPlanner<'_> {
             if text(stored, "Description").starts_with(POLICY_MARK)
                 && !wanted.contains(name.as_str())
             {
-                let path = policy_path(stored);
-                plan.writes.push(AclWrite {
-                    change: AclChange::DeletePolicy,
-                    path,
-                    record: stored.clone(),
-                });
+                plan.add(AclChange::DeletePolicy, policy_path(stored), stored);
             }
         }
         Ok(plan)
@@ -157,20 +152,21 @@ impl AclPlanner<'_> {
                 Some(_) => format!("/v1/acl/token/{accessor}"),
                 None => "/v1/acl/token".to_owned(),
             };
-            plan.writes.push(AclWrite {
-                change: AclChange::WriteToken,
-                path,
-                record: token.clone(),
-            });
+            plan.add(AclChange::WriteToken, path, token);
         }
 
         for (accessor, record) in existing {
             if removed.contains(&accessor) || text(&record, "Description").ends_with(TOKEN_MARK) {
-                let path = format!("/v1/acl/token/{accessor}");
-                plan.writes.push(AclWrite { change: AclChange::DeleteToken, path, record });
+                plan.add(AclChange::DeleteToken, format!("/v1/acl/token/{accessor}"), &record);
             }
         }
         Ok(())
+    }
+}
+
+impl AclPlan {
+    fn add(&mut self, change: AclChange, path: String, record: &Value) {
+        self.writes.push(AclWrite { change, path, record: record.clone() });
     }
 }
 

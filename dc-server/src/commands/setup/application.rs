@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use api::{
     definition::Probe,
     failover_policy::{DatacenterPreference, FailoverMode},
@@ -134,8 +134,7 @@ fn build_config(
         Placement::Pool(prefix) => format!("{prefix}1"),
     };
     let host = HostInfo { name: Some(host_name), addresses: Vec::new() };
-    let config =
-        config::build(&sources, &texts, &host).map_err(|errors| anyhow!("{errors}"))?.agent;
+    let config = config::build(&sources, &texts, &host)?.agent;
 
     let insecure = config.insecure_settings();
     ensure!(insecure.is_empty(), "insecure settings:\n{}", insecure.join("\n"));

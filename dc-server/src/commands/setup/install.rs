@@ -18,6 +18,7 @@ use std::{
 
 use anyhow::{Context, anyhow, bail, ensure};
 use cli::{CliCommand, Invocation, flags::ArgumentCount};
+use client::response::ApiResponse;
 use host::programs;
 use time::OffsetDateTime;
 use tokio::{
@@ -101,7 +102,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
         new.agent.node_name,
         agent.name
     );
-    let is_running = execute("systemctl", &["is-active", "--quiet", AGENT_UNIT]).is_ok();
+    let is_running = systemctl(&["is-active", "--quiet", AGENT_UNIT]).is_ok();
     let restarts = is_running && call.args.is_set("restart");
     if let Some(installed) = installed.filter(|_| is_running && !restarts) {
         let mut keys = reload::plan(&installed, &installed, &new).needs_restart;
@@ -122,13 +123,11 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     machine.replace(&bundle)?;
     update_units(&machine, &bundle)?;
     machine.save_manifest(&bundle)?;
-    execute("systemctl", &["enable", "--quiet", AGENT_UNIT])?;
-    execute("systemctl", &[if restarts { "restart" } else { "reload-or-restart" }, AGENT_UNIT])?;
+    systemctl(&["enable", "--quiet", AGENT_UNIT])?;
+    systemctl(&[if restarts { "restart" } else { "reload-or-restart" }, AGENT_UNIT])?;
     if restarts && agent.role == NodeRole::Server {
-        wait_for_leader(
-            &MachineConnector { ca_file: directory.join(CA_FILE), env: call.env },
-            agent,
-        )?;
+        let connector = MachineConnector { ca_file: directory.join(CA_FILE), env: call.env };
+        wait_for_leader(&connector, agent)?;
     }
 
     let revision = bundle.manifest.revisions.latest();
@@ -139,7 +138,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
 fn load(directory: &Path) -> anyhow::Result<LoadedConfig> {
     let sources =
         ConfigSources { paths: vec![PathBuf::from(directory)], ..ConfigSources::default() };
-    config::load(&sources, &HostInfo::detect()).map_err(|errors| anyhow!("{errors}"))
+    Ok(config::load(&sources, &HostInfo::detect())?)
 }
 
 /// Fails if the machine already has the bundle of another agent.
@@ -180,13 +179,10 @@ fn update_units(machine: &MachineFiles, bundle: &ReceivedBundle) -> anyhow::Resu
             machine.manifest.as_ref().map(|manifest| hashes(&manifest.files)).unwrap_or_default();
         let new = hashes(&bundle.manifest.files);
         if !new.is_empty() {
-            execute("systemctl", &["enable", "--quiet", unit])?;
-            execute(
-                "systemctl",
-                &[if new == old { "start" } else { "restart" }, "--no-block", unit],
-            )?;
+            systemctl(&["enable", "--quiet", unit])?;
+            systemctl(&[if new == old { "start" } else { "restart" }, "--no-block", unit])?;
         } else if !old.is_empty() {
-            execute("systemctl", &["disable", "--now", unit])?;
+            systemctl(&["disable", "--now", unit])?;
         }
     }
     Ok(())
@@ -197,11 +193,8 @@ fn wait_for_leader(connector: &MachineConnector<'_>, server: &Agent) -> anyhow::
     let mut connection = connector.open((address, HTTPS_PORT).into(), "")?;
     let wait = async {
         loop {
-            let response = connection.get("/v1/status/leader", &[]).await;
-            if response
-                .and_then(|response| response.json::<String>())
-                .is_ok_and(|leader| !leader.is_empty())
-            {
+            let leader = connection.get("/v1/status/leader", &[]).await.and_then(ApiResponse::json);
+            if leader.is_ok_and(|leader: String| !leader.is_empty()) {
                 return;
             }
             sleep(LEADER_POLL_INTERVAL).await;
@@ -211,6 +204,10 @@ fn wait_for_leader(connector: &MachineConnector<'_>, server: &Agent) -> anyhow::
     runtime.block_on(async { timeout(LEADER_TIMEOUT, wait).await }).map_err(|_| {
         anyhow!("the server was restarted, but has no leader: read its log before you restart another one")
     })
+}
+
+fn systemctl(args: &[&str]) -> anyhow::Result<()> {
+    execute("systemctl", args)
 }
 
 fn execute(program: &str, args: &[&str]) -> anyhow::Result<()> {

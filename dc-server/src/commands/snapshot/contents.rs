@@ -53,13 +53,13 @@ pub(super) fn metadata(frame: &Frame) -> anyhow::Result<Option<Map<String, Value
 pub(super) fn summaries(content: &FrameContent) -> Vec<RecordSummary> {
     match content {
         FrameContent::Header | FrameContent::Unknown => Vec::new(),
-        FrameContent::Keys(rows) => rows
-            .iter()
-            .map(|row| {
-                let key = Some(row.key().to_string());
-                RecordSummary { kind: "KVS", key, size: encoded_len(row) }
-            })
-            .collect(),
+        FrameContent::Keys(rows) => {
+            let with_key = |row: &KeyRow| RecordSummary {
+                key: Some(row.key().to_string()),
+                ..summary("KVS", row)
+            };
+            rows.iter().map(with_key).collect()
+        }
         FrameContent::Tombstones(rows) => summarize("Tombstone", rows),
         FrameContent::Nodes(rows) => summarize("Register", rows),
         FrameContent::Services(rows) => summarize("Register", rows),
@@ -68,20 +68,14 @@ pub(super) fn summaries(content: &FrameContent) -> Vec<RecordSummary> {
         FrameContent::ConfigEntries(rows) => summarize("ConfigEntry", rows),
         FrameContent::Queries(rows) => summarize("PreparedQuery", rows),
         FrameContent::Coordinates(rows) => summarize("CoordinateBatchUpdate", rows),
-        FrameContent::AclGlobal(rows) | FrameContent::AclLocal(rows) => rows
-            .iter()
-            .map(|row| {
-                let kind = acl_type(&row.key().kind);
-                RecordSummary { kind, key: None, size: encoded_len(row) }
-            })
-            .collect(),
+        FrameContent::AclGlobal(rows) | FrameContent::AclLocal(rows) => {
+            rows.iter().map(|row| summary(acl_type(&row.key().kind), row)).collect()
+        }
         FrameContent::Sessions(rows) => summarize("Session", rows),
         FrameContent::LockDelays(rows) => summarize("LockDelay", rows),
-        FrameContent::Requests(rows) => rows
-            .0
-            .iter()
-            .map(|(id, _)| RecordSummary { kind: "Request", key: None, size: encoded_len(id) })
-            .collect(),
+        FrameContent::Requests(rows) => {
+            rows.0.iter().map(|(id, _)| summary("Request", id)).collect()
+        }
         FrameContent::Maintenance(content) => summarize("Autopilot", &[content]),
         FrameContent::StagedPart(part) => summarize("StagedSnapshot", &[part]),
         FrameContent::Failovers(rows) => summarize("Failover", rows),
@@ -186,11 +180,12 @@ fn on_nodes<T>(
 }
 
 fn summarize<T: Serialize>(kind: &'static str, rows: &[T]) -> Vec<RecordSummary> {
-    rows.iter().map(|row| RecordSummary { kind, key: None, size: encoded_len(row) }).collect()
+    rows.iter().map(|row| summary(kind, row)).collect()
 }
 
-fn encoded_len(row: &impl Serialize) -> usize {
-    msgpack::encode(row).expect("the rows of a snapshot can be encoded again").len()
+fn summary(kind: &'static str, row: &impl Serialize) -> RecordSummary {
+    let encoded = msgpack::encode(row).expect("the rows of a snapshot can be encoded again");
+    RecordSummary { kind, key: None, size: encoded.len() }
 }
 
 /// Encodes records like the results of a transaction.

@@ -1,7 +1,5 @@
 //! `snapshot decode`: prints the records of a snapshot as JSON.
 
-use std::path::PathBuf;
-
 use cli::{
     CliCommand, Invocation,
     flags::ArgumentCount,
@@ -27,7 +25,7 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
 };
 
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
-    let path = call.working_dir.join(PathBuf::from(call.required_argument("FILE")?));
+    let path = call.file_argument()?;
     if let Some(file) = consul::open(&path)? {
         let mut printed = Ok(());
         consul::inspect(&file, &path, |record| {

@@ -1,13 +1,10 @@
 //! `snapshot inspect`: shows what a snapshot contains, and verifies it.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, path::Path};
 
 use anyhow::{Context, bail};
 use cli::{
-    CliCommand, Invocation,
+    CliCommand, FORMAT, Invocation,
     document::Document,
     flags::ArgumentCount,
     snapshot::{consul, reader::SnapshotReader},
@@ -28,7 +25,7 @@ pub(in crate::commands) const COMMAND: CliCommand = CliCommand {
            $ % snapshot inspect backup.snap\n    \
            $ % snapshot inspect -kvdetails -kvdepth=1 backup.snap",
     flags: cli::flags! {
-        "format=format" => "Output format: pretty or json. The default is pretty.",
+        FORMAT,
         "kvdetails" => "Also show which prefixes of keys use how much space.",
         "kvdepth=number" =>
             "With -kvdetails, the number of path segments in a prefix. The default is 2.",
@@ -94,7 +91,7 @@ impl Contents {
 fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     let wants_json = call.wants_json()?;
     let key_groups = KeyGroups::from_flags(call)?;
-    let path = call.working_dir.join(PathBuf::from(call.required_argument("FILE")?));
+    let path = call.file_argument()?;
     let Contents { meta, types, keys } = Contents::read(&path, key_groups.as_ref())?;
     let types = by_size(types);
     let keys = by_size(keys);
@@ -108,7 +105,7 @@ fn run(call: &mut Invocation<'_>) -> anyhow::Result<()> {
     }
 
     // Scripts read Consul's five rows from a pipe.
-    let is_terminal = call.io.out.terminal().is_some();
+    let is_terminal = call.io.out.terminal.is_some();
     let origin = (is_terminal && meta.contains_key("Datacenter")).then_some("Datacenter");
     let names = ["ID", "Size", "Index", "Term", "Version"].into_iter().chain(origin);
     let head = Vec::from_iter(names.map(|name| {

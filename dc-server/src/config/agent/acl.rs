@@ -115,9 +115,9 @@ impl Serialize for AclOptions {
 impl ConfigBuilder<'_> {
     pub(super) fn acl(&mut self) -> AclOptions {
         let enabled = self.optional_bool("acl.enabled");
-        let implied = self.alias_location("acl_datacenter");
+        let implied = self.settings.alias_location("acl_datacenter");
         if let (Some(location), None) = (implied, enabled) {
-            self.warnings.push(format!(
+            self.warn(format!(
                 "{location}: acl_datacenter enables ACLs: when you replace it, also set acl.enabled = true"
             ));
         }
@@ -132,7 +132,7 @@ impl ConfigBuilder<'_> {
         }
         if !self.bool("acl.enable_token_replication") {
             let location = self.location("acl.enable_token_replication");
-            self.warnings.push(format!(
+            self.warn(format!(
                 "{location}: acl.enable_token_replication = false has no effect: tokens are always \
                  replicated together with policies and roles"
             ));

@@ -24,7 +24,7 @@ use crate::config::{
     sockaddr,
 };
 
-pub(super) const SERVER_PORT: u16 = 8300;
+pub(crate) const SERVER_PORT: u16 = 8300;
 pub(super) const LAN_PORT: u16 = 8301;
 pub(super) const WAN_PORT: u16 = 8302;
 
@@ -168,6 +168,10 @@ impl AgentAddresses {
         self.https.iter().chain(&self.remote_https)
     }
 
+    pub fn all_http(&self) -> impl Iterator<Item = &ListenAddress> {
+        self.plain_http().chain(self.tls_http())
+    }
+
     /// Returns the endpoints of RPC and gossip, without those of further segments.
     pub(super) fn endpoints(&self) -> impl Iterator<Item = AdvertisedEndpoint> {
         [Some(self.lan), Some(self.link), self.wan].into_iter().flatten()
@@ -195,11 +199,18 @@ pub enum ListenAddress {
 
 impl ListenAddress {
     /// `None` for Unix sockets.
+    pub fn tcp(&self) -> Option<SocketAddr> {
+        if let Self::Tcp(addr) = self { Some(*addr) } else { None }
+    }
+
+    /// `None` for Unix sockets.
     pub fn ip(&self) -> Option<IpAddr> {
-        match self {
-            ListenAddress::Tcp(addr) => Some(addr.ip()),
-            ListenAddress::Unix(_) => None,
-        }
+        self.tcp().map(|addr| addr.ip())
+    }
+
+    /// `None` for TCP addresses.
+    pub fn socket_file(&self) -> Option<&PathBuf> {
+        if let Self::Unix(path) = self { Some(path) } else { None }
     }
 }
 
@@ -309,7 +320,7 @@ impl<'a> ConfigBuilder<'a> {
             }
             [only] => Some(*only),
             [first, ..] => {
-                self.warnings.push(format!(
+                self.warn(format!(
                     "Multiple {kind} addresses found; {first} is advertised. Configure one with \
                      'bind' and/or 'advertise' to be sure"
                 ));
@@ -347,7 +358,7 @@ impl<'a> ConfigBuilder<'a> {
                 Ok(_) => format!("replace {text:?} by an {family} address of this node"),
                 Err(reason) => format!("{text:?} yields no address: {reason}"),
             };
-            self.warnings.push(format!("{path} is ignored: {reason}"));
+            self.warn(format!("{path} is ignored: {reason}"));
         }
         address
     }
@@ -416,14 +427,6 @@ impl<'a> ConfigBuilder<'a> {
 
     /// Checks that listeners of the same transport protocol do not conflict.
     fn check_port_conflicts(&mut self, addresses: &AgentAddresses) {
-        let tcp =
-            |name: &'static str, listen: &[ListenAddress]| -> Vec<(&'static str, SocketAddr)> {
-                let addr = |l: &ListenAddress| match l {
-                    ListenAddress::Tcp(addr) => Some((name, *addr)),
-                    ListenAddress::Unix(_) => None,
-                };
-                listen.iter().filter_map(addr).collect()
-            };
         let dns: Vec<_> = addresses.dns.iter().map(|addr| ("ports.dns", *addr)).collect();
         let mut udp = vec![("ports.serf_lan", addresses.lan.bind)];
         if addresses.link.bind.port() > 0 {
@@ -432,26 +435,27 @@ impl<'a> ConfigBuilder<'a> {
         udp.extend(addresses.wan.map(|wan| ("ports.serf_wan", wan.bind)));
         udp.extend(self.segment_listeners(addresses).into_iter().map(|addr| ("segments", addr)));
         udp.extend(&dns);
-        let mut all_tcp = tcp("ports.http", &addresses.http);
-        all_tcp.extend(tcp("ports.https", &addresses.https));
-        all_tcp.extend(tcp("ports.remote_http", &addresses.remote_http));
-        all_tcp.extend(tcp("ports.remote_https", &addresses.remote_https));
-        all_tcp.extend(tcp("ports.serves", &addresses.serves));
+        let mut all_tcp = Vec::new();
+        for (name, listeners) in [
+            ("ports.http", &addresses.http),
+            ("ports.https", &addresses.https),
+            ("ports.remote_http", &addresses.remote_http),
+            ("ports.remote_https", &addresses.remote_https),
+            ("ports.serves", &addresses.serves),
+        ] {
+            all_tcp.extend(listeners.iter().filter_map(|listener| Some((name, listener.tcp()?))));
+        }
         all_tcp.extend(dns);
         for listeners in [udp, all_tcp] {
             let mut used: BTreeMap<u16, (&str, IpAddr)> = BTreeMap::new();
             for (name, addr) in listeners {
+                let overlaps = |ip: &IpAddr| {
+                    *ip == addr.ip() || ip.is_unspecified() || addr.ip().is_unspecified()
+                };
                 match used.get(&addr.port()) {
-                    Some((other, ip))
-                        if *other != name
-                            && (*ip == addr.ip()
-                                || ip.is_unspecified()
-                                || addr.ip().is_unspecified()) =>
-                    {
-                        self.add_rule_violation(format!(
-                            "{name}: address {addr} already configured for {other}"
-                        ));
-                    }
+                    Some((other, ip)) if *other != name && overlaps(ip) => self.add_rule_violation(
+                        format!("{name}: address {addr} already configured for {other}"),
+                    ),
                     _ => {
                         used.insert(addr.port(), (name, addr.ip()));
                     }

@@ -177,7 +177,7 @@ impl ConfigBuilder<'_> {
         let port = self.port("ports.serf_wan").filter(|port| *port != WAN_PORT);
         let mut join = self.join(["retry_join_wan", "retry_interval_wan", "retry_max_wan"], port);
         if self.role == NodeRole::Client && !join.is_empty() {
-            self.warnings.push("not joining the WAN pool: 'server' is not true".to_owned());
+            self.warn("not joining the WAN pool: 'server' is not true");
             join.retry.clear();
             join.sources.clear();
         }
@@ -225,7 +225,7 @@ impl ConfigBuilder<'_> {
         for warning in sources.iter().filter_map(JoinSource::warning).chain(misplaced) {
             let warning = format!("{path}: {warning}");
             if !self.warnings.contains(&warning) {
-                self.warnings.push(warning);
+                self.warn(warning);
             }
         }
         (addresses, sources)

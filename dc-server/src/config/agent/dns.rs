@@ -1,16 +1,12 @@
 //! DNS: domains, TTLs, limits and recursors.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use lan_agent::dns::settings::{DnsSettings, PLAIN_ANSWERS_MAX, Recursors, Soa, Zone};
 use primitives::duration;
 
 use crate::config::{
-    build::ConfigBuilder,
+    build::{ConfigBuilder, without_repeats},
     keys::{
         ConfigKey, ENTERPRISE,
         ValueKind::{Block, Bool, Integer, Text, TextList, TextMap, Time},
@@ -102,22 +98,12 @@ impl ConfigBuilder<'_> {
     }
 
     fn recursors(&mut self) -> Vec<SocketAddr> {
-        const PATH: &str = "recursors";
-        let mut recursors = Vec::new();
-        for text in self.texts(PATH) {
-            let ip = |text: &str| text.parse::<IpAddr>().ok();
-            let without_port = || ip(text.trim_start_matches('[').trim_end_matches(']'));
-            match text.parse().ok().or_else(|| Some((without_port()?, DNS_PORT).into())) {
-                Some(addr) if !recursors.contains(&addr) => recursors.push(addr),
-                Some(_) => {}
-                None => self.add_bad_value(
-                    PATH,
-                    "IP addresses, with or without a port",
-                    format!("{text:?}"),
-                ),
-            }
-        }
-        recursors
+        let addrs = self.parse_each("recursors", |text| {
+            let ip = text.trim_start_matches('[').trim_end_matches(']').parse();
+            let addr = text.parse().or(ip.map(|ip| SocketAddr::new(ip, DNS_PORT)));
+            addr.map_err(|_| "IP addresses, with or without a port")
+        });
+        without_repeats(addrs)
     }
 
     fn recursors_at_random(&mut self) -> bool {

@@ -119,17 +119,10 @@ pub struct JwtAuthorization {
 /// another one.
 pub fn server_addresses(join: &[String], port: u16) -> Vec<String> {
     let hosts = join.iter().filter_map(|address| Some(split(address, port)?.0));
-    hosts
-        .map(
-            |host| {
-                if host.contains(':') {
-                    format!("[{host}]:{port}")
-                } else {
-                    format!("{host}:{port}")
-                }
-            },
-        )
-        .collect()
+    let with_port = |host: &str| {
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    };
+    hosts.map(with_port).collect()
 }
 
 impl ConfigBuilder<'_> {
@@ -141,9 +134,7 @@ impl ConfigBuilder<'_> {
         match (self.bool("auto_encrypt.tls"), self.bool("auto_config.enabled")) {
             (false, false) => None,
             (true, false) if self.has_shared_secret() => {
-                self.warnings.push(
-                    "auto_encrypt.tls has no effect: the agent has a shared secret".to_owned(),
-                );
+                self.warn("auto_encrypt.tls has no effect: the agent has a shared secret");
                 None
             }
             (false, true) if self.has_shared_secret() => {
@@ -158,20 +149,14 @@ impl ConfigBuilder<'_> {
                 let ca = self.check_enrolment("auto_encrypt.tls")?;
                 let (join, sources) = self.join_entries("retry_join");
                 let servers = server_addresses(&join, port);
-                if servers.is_empty() && sources.is_empty() {
-                    self.add_rule_violation(
-                        "auto_encrypt.tls requires retry_join with the addresses of servers",
-                    );
-                }
+                let missing = "auto_encrypt.tls requires retry_join with the addresses of servers";
+                self.reject_if(servers.is_empty() && sources.is_empty(), missing);
                 Some(ClientEnrolment { ca, servers, sources, intro_token: None })
             }
             (false, true) => {
                 let ca = self.check_enrolment("auto_config.enabled")?;
-                if addresses.is_empty() && sources.is_empty() {
-                    self.add_rule_violation(
-                        "auto_config.enabled requires auto_config.server_addresses",
-                    );
-                }
+                let missing = "auto_config.enabled requires auto_config.server_addresses";
+                self.reject_if(addresses.is_empty() && sources.is_empty(), missing);
                 if intro_token.is_none() {
                     self.add_rule_violation(
                         "auto_config.enabled requires auto_config.intro_token, intro_token_file or \
@@ -199,7 +184,7 @@ impl ConfigBuilder<'_> {
             ));
         }
         if self.tls_file("tls.internal_rpc", "cert_file").is_some() {
-            self.warnings.push(format!(
+            self.warn(format!(
                 "{key} has no effect: the agent has a certificate. To get one from the servers, remove \
                  cert_file and key_file from tls.defaults and tls.internal_rpc"
             ));
@@ -219,7 +204,7 @@ impl ConfigBuilder<'_> {
         let text = self.text("auto_config.intro_token");
         // As in Consul, the text takes precedence.
         if text.is_some() && file.is_some() {
-            self.warnings.push(format!(
+            self.warn(format!(
                 "auto_config.intro_token_file has no effect, because {} sets the token",
                 self.location("auto_config.intro_token")
             ));
@@ -243,7 +228,7 @@ impl ConfigBuilder<'_> {
             return None;
         }
         if self.has_shared_secret() && ca_key_file.is_none() && authorization.is_none() {
-            self.warnings.push(format!(
+            self.warn(format!(
                 "{key} has no effect without ca_key_file: give client agents the shared secret"
             ));
             return None;

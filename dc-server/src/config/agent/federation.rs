@@ -17,6 +17,7 @@ use api::{
 };
 use ipnet::IpNet;
 use lan_agent::path_checks::PathCheckSettings;
+use primitives::duration;
 use serde::Serialize;
 use serde_json::Value;
 use server::{
@@ -34,7 +35,7 @@ use topology::{
 use wan_federation::{health::DETECTION_TIME, pool::gateway_directory};
 
 use crate::config::{
-    build::ConfigBuilder,
+    build::{ConfigBuilder, without_repeats},
     keys::{
         ConfigKey,
         ValueKind::{Block, Bool, Integer, Raw, Text, TextList, Time},
@@ -45,6 +46,8 @@ use crate::config::{
 
 /// Until a datacenter is marked as lost, requests to it wait for their timeouts.
 const DETECTION_TIME_MAX: Duration = Duration::from_secs(5 * 60);
+
+const DATE_FORMAT: &str = "dates such as \"2026-12-24\"";
 
 pub(in crate::config) const KEYS: &[ConfigKey] = &[
     used("federation", Block),
@@ -122,11 +125,7 @@ impl ConfigBuilder<'_> {
         const PATH: &str = "federation.detection_time";
         let time = self.duration(PATH);
         if !(DETECTION_TIME..=DETECTION_TIME_MAX).contains(&time) {
-            self.add_bad_value(
-                PATH,
-                "a duration from 1s to 5m",
-                primitives::duration::format(time),
-            );
+            self.add_bad_value(PATH, "a duration from 1s to 5m", duration::format(time));
         }
         time
     }
@@ -178,8 +177,11 @@ impl ConfigBuilder<'_> {
 
     /// Returns when the loss of datacenters is practised; `None` unless the block asks for it.
     pub(super) fn practice(&mut self) -> Option<PracticeSchedule> {
-        let windows = self.each("practice.windows", PracticeWindow::parse, WINDOW_FORMAT);
-        let excluded = self.each("practice.exclude", parse_date, "dates such as \"2026-12-24\"");
+        let windows = self.parse_each("practice.windows", |text| {
+            PracticeWindow::parse(text).ok_or(WINDOW_FORMAT)
+        });
+        let excluded =
+            self.parse_each("practice.exclude", |text| parse_date(text).ok_or(DATE_FORMAT));
         let schedule = PracticeSchedule {
             interval: self.positive_duration("practice.interval"),
             lasts: self.positive_duration("practice.for"),
@@ -197,40 +199,28 @@ impl ConfigBuilder<'_> {
     /// Returns `None` if they are turned off.
     pub(super) fn path_checks(&mut self) -> Option<PathCheckSettings> {
         let [services, exclude] = ["path_checks.services", "path_checks.exclude"].map(|path| {
-            let name = |text: &str| {
+            let names = self.parse_each(path, |text| {
                 let prefix = text.strip_suffix('*').unwrap_or(text);
-                (!prefix.contains(['*', ','])).then(|| text.to_owned())
-            };
-            let names = self.each(path, name, "one service each, or a prefix such as \"shop-*\"");
+                let expected = "one service each, or a prefix such as \"shop-*\"";
+                if prefix.contains(['*', ',']) { Err(expected) } else { Ok(text.into()) }
+            });
             if names.len() > SCOPE_NAMES_MAX {
                 let expected =
                     format!("at most {SCOPE_NAMES_MAX} names: use prefixes such as \"shop-*\"");
                 self.add_bad_value(path, expected, names.len().to_string());
             }
-            names.into_iter().map(Into::into).collect()
+            names.into_iter().collect()
         });
-        let network =
-            |text: &str| text.parse().ok().or(text.parse::<IpAddr>().ok().map(IpNet::from));
-        let networks =
-            self.each("path_checks.networks", network, "networks such as \"10.2.0.0/16\"");
+        let networks = self.parse_each("path_checks.networks", |text| {
+            let network = text.parse().ok().or(text.parse::<IpAddr>().ok().map(IpNet::from));
+            network.ok_or("networks such as \"10.2.0.0/16\"")
+        });
         let mode = match self.optional_bool("path_checks.enabled") {
             Some(true) => PathCheckMode::Always,
             None => PathCheckMode::WhileMoved,
             Some(false) => return None,
         };
         Some(PathCheckSettings { mode, scope: ServiceScope { services, exclude }, networks })
-    }
-
-    /// Parses all texts of a list, which must have the `expected` format.
-    fn each<T>(&mut self, path: &str, parse: impl Fn(&str) -> Option<T>, expected: &str) -> Vec<T> {
-        let mut values = Vec::new();
-        for text in self.texts(path) {
-            match parse(&text) {
-                Some(value) => values.push(value),
-                None => self.add_bad_value(path, expected, format!("{text:?}")),
-            }
-        }
-        values
     }
 
     /// Returns the default failover policy; `None` unless the block asks for it.
@@ -263,8 +253,8 @@ impl ConfigBuilder<'_> {
             Some(SettingValue::Raw(Value::Object(block))) => !block.is_empty(),
             value => value.is_some(),
         });
-        if !is_requested && self.role == NodeRole::Server && self.has_settings(&format!("{block}."))
-        {
+        let has_settings = self.settings.paths().any(|path| path.starts_with(&format!("{block}.")));
+        if !is_requested && self.role == NodeRole::Server && has_settings {
             self.add_rule_violation(format!(
                 "the block {block} has no effect without one of {}: {remedy}; otherwise remove the block",
                 keys.join(", ")
@@ -278,9 +268,7 @@ impl ConfigBuilder<'_> {
         let by_capacity = self.bool("failover.by_capacity");
         let weights = self.weights();
         if spill && !weights.is_empty() {
-            self.warnings.push(
-                "failover.weights has no effect with failover.spill: remove one of them".to_owned(),
-            );
+            self.warn("failover.weights has no effect with failover.spill: remove one of them");
         }
         FailoverMode::from_settings(spill, by_capacity, weights).unwrap_or_else(|conflict| {
             self.add_rule_violation(conflict);
@@ -330,21 +318,13 @@ impl ConfigBuilder<'_> {
             },
             None => {}
         }
-        let mut datacenters = Vec::with_capacity(names.len());
-        for name in names {
-            match Datacenter::new(&name) {
-                Ok(dc) if !datacenters.contains(&dc) => datacenters.push(dc),
-                Ok(_) => {}
-                Err(error) => {
-                    let expected = format!("datacenter names ({error})");
-                    self.add_bad_value("failover.datacenters", expected, format!("{name:?}"));
-                }
-            }
-        }
+        let datacenters = self.parse_each("failover.datacenters", |name| {
+            Datacenter::new(name).map_err(|error| format!("datacenter names ({error})"))
+        });
         if datacenters.is_empty() {
             FailoverPolicy::default().to
         } else {
-            DatacenterPreference::These(datacenters)
+            DatacenterPreference::These(without_repeats(datacenters))
         }
     }
 }

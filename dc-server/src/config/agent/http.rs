@@ -79,17 +79,15 @@ impl HttpOptions {
 
 impl ConfigBuilder<'_> {
     pub(super) fn http(&mut self) -> HttpOptions {
-        let networks = self.texts("http_config.allow_write_http_from");
-        let allow_write_http_from = networks
-            .iter()
-            .filter_map(|text| match text.parse() {
-                Ok(network) => Some(network),
+        let mut allow_write_http_from = Vec::new();
+        for text in self.texts("http_config.allow_write_http_from") {
+            match text.parse() {
+                Ok(network) => allow_write_http_from.push(network),
                 Err(error) => {
-                    self.add_bad_value("http_config.allow_write_http_from", "networks", error);
-                    None
+                    self.add_bad_value("http_config.allow_write_http_from", "networks", error)
                 }
-            })
-            .collect();
+            }
+        }
         let response_headers = self.text_map("http_config.response_headers");
         for (name, value) in &response_headers {
             let is_valid =
@@ -112,7 +110,7 @@ impl ConfigBuilder<'_> {
 
     fn has_failover(&mut self) -> bool {
         const PATH: &str = "http_config.failover";
-        let is_off = self.value(PATH).is_some() && !self.bool(PATH);
+        let is_off = self.optional_bool(PATH) == Some(false);
         if is_off && self.bool("http_config.catalog_failover") {
             self.add_rule_violation(format!(
                 "http_config.catalog_failover has no effect with {PATH} = false: remove one"
@@ -141,7 +139,7 @@ impl ConfigBuilder<'_> {
         };
         let effective = configured.clamp(HEAD_LEN_MIN, HEAD_LEN_CAP);
         if effective != configured {
-            self.warnings.push(format!("{PATH} is {configured}: using {effective} instead"));
+            self.warn(format!("{PATH} is {configured}: using {effective} instead"));
         }
         effective
     }

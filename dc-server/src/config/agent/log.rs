@@ -50,7 +50,7 @@ impl ConfigBuilder<'_> {
         let file = self.log_file();
         let file_only = self.bool("log_file_only");
         if file_only && file.is_none() {
-            self.warnings.push("log_file_only has no effect without log_file".to_owned());
+            self.warn("log_file_only has no effect without log_file");
         }
         LogOptions { level, json: self.bool("log_json"), file, file_only }
     }
@@ -63,11 +63,8 @@ impl ConfigBuilder<'_> {
         }
         let facility = Facility::from_name(name);
         if facility.is_none() {
-            self.add_bad_value(
-                "syslog_facility",
-                "a facility such as DAEMON or LOCAL0",
-                format!("{name:?}"),
-            );
+            let expected = "a facility such as DAEMON or LOCAL0";
+            self.add_bad_value("syslog_facility", expected, format!("{name:?}"));
         }
         Some(SyslogConfig { socket, facility: facility? })
     }

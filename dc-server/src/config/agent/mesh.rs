@@ -98,7 +98,7 @@ impl ConfigBuilder<'_> {
             CaConfiguration::default()
         });
         for name in initial.unused_settings.keys() {
-            self.warnings.push(format!("connect.ca_config: {name} has no effect"));
+            self.warn(format!("connect.ca_config: {name} has no effect"));
         }
         let domains = [self.text("domain").or(Some("consul")), self.text("alt_domain")];
         let domains = domains.into_iter().flatten().map(|it| it.trim_matches('.').to_lowercase());

@@ -78,10 +78,7 @@ impl ConfigBuilder<'_> {
     pub(super) fn segment(&mut self) -> String {
         let Some(name) = self.text("segment") else { return String::new() };
         if self.role == NodeRole::Server {
-            self.warnings.push(
-                "segment is ignored: servers are members of the default segment and those in segments"
-                    .to_owned(),
-            );
+            self.warn("segment is ignored: servers are members of the default segment and those in segments");
             return String::new();
         }
         if let Err(expected) = check_name(name) {
@@ -96,7 +93,7 @@ impl ConfigBuilder<'_> {
         if self.role == NodeRole::Client {
             if !definitions.is_empty() {
                 let text = "segments is ignored: 'server' is not true. Client agents use segment";
-                self.warnings.push(text.to_owned());
+                self.warn(text);
             }
             return Vec::new();
         }

@@ -139,7 +139,7 @@ impl ConfigBuilder<'_> {
             match rule.split_at_checked(1) {
                 Some(("+", prefix)) => filter.allowed.push(prefix.to_owned()),
                 Some(("-", prefix)) => filter.blocked.push(prefix.to_owned()),
-                _ => self.warnings.push(format!(
+                _ => self.warn(format!(
                     "telemetry.prefix_filter: rule {rule:?} is ignored: it must begin with + or -"
                 )),
             }
@@ -171,11 +171,7 @@ impl ConfigBuilder<'_> {
         }
         let endpoint = self.collector_url("telemetry.otlp.endpoint")?;
         let base = endpoint.trim_end_matches('/');
-        Some(if base.ends_with(TRACES_PATH) {
-            base.to_owned()
-        } else {
-            format!("{base}{TRACES_PATH}")
-        })
+        Some(format!("{}{TRACES_PATH}", base.strip_suffix(TRACES_PATH).unwrap_or(base)))
     }
 
     fn collector_url(&mut self, path: &str) -> Option<String> {

@@ -208,7 +208,7 @@ impl ConfigBuilder<'_> {
             "TLSv1_3" | "tls13" => TlsVersion::Tls13,
             "TLSv1_2" | "tls12" | "TLS_AUTO" => TlsVersion::Tls12,
             "TLSv1_0" | "tls10" | "TLSv1_1" | "tls11" => {
-                self.warnings.push(format!(
+                self.warn(format!(
                     "{path} is {text:?}: using TLSv1_2, because older versions are not secure"
                 ));
                 TlsVersion::Tls12

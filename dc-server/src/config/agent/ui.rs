@@ -82,11 +82,8 @@ impl ConfigBuilder<'_> {
         let is_url = |url: &str| url.starts_with("https://") || url.starts_with("http://");
         for (kind, url) in &templates {
             if !is_url(url) {
-                self.add_bad_value(
-                    PATH,
-                    "URLs that begin with https:// or http://",
-                    format!("{kind} = {url:?}"),
-                );
+                let expected = "URLs that begin with https:// or http://";
+                self.add_bad_value(PATH, expected, format!("{kind} = {url:?}"));
             }
         }
         templates

@@ -3,10 +3,7 @@
 //! Functions whose names begin with `Get` return addresses of this machine. The others filter, sort
 //! and format a list of addresses, which is their last argument.
 
-use std::{
-    cmp::{Ordering, Reverse},
-    net::IpAddr,
-};
+use std::{cmp::Ordering, net::IpAddr};
 
 use ipnet::IpNet;
 use lan_agent::http::network::Network;
@@ -97,11 +94,8 @@ fn list_function(
     list: &[HostAddress],
 ) -> Result<Option<TemplateValue>, String> {
     Ok(Some(match (name, arguments) {
-        ("include", [Text(selector), Text(value)]) => {
-            Addresses(filter(selector, value, list, true)?)
-        }
-        ("exclude", [Text(selector), Text(value)]) => {
-            Addresses(filter(selector, value, list, false)?)
+        ("include" | "exclude", [Text(selector), Text(value)]) => {
+            Addresses(filter(selector, value, list, name == "include")?)
         }
         ("sort", [Text(orders)]) => Addresses(sort(orders, list)?),
         ("unique", [Text(name)]) => {
@@ -172,17 +166,15 @@ type Selection = Box<dyn Fn(&HostAddress) -> bool>;
 
 fn selection(selector: &str, value: &str) -> Result<Selection, String> {
     let values: Vec<String> = value.split('|').map(|value| value.trim().to_lowercase()).collect();
+    let regex = || Regex::new(value).map_err(|error| error.to_string());
     Ok(match selector {
-        "address" | "name" => {
-            let regex = Regex::new(value).map_err(|error| error.to_string())?;
-            let is_name = selector == "name";
-            Box::new(move |it| {
-                if is_name {
-                    regex.is_match(&it.interface)
-                } else {
-                    regex.is_match(&network_text(it.network))
-                }
-            })
+        "address" => {
+            let regex = regex()?;
+            Box::new(move |it| regex.is_match(&network_text(it.network)))
+        }
+        "name" => {
+            let regex = regex()?;
+            Box::new(move |it| regex.is_match(&it.interface))
         }
         "network" => {
             let networks: Vec<Network> =
@@ -278,7 +270,7 @@ fn sort(orders: &str, list: &[HostAddress]) -> Result<Vec<HostAddress>, String> 
     }
     let compare = |order: &str, one: &HostAddress, other: &HostAddress| match name(order).as_str() {
         "address" => one.ip().cmp(&other.ip()),
-        "default" => Reverse(one.has_default_route).cmp(&Reverse(other.has_default_route)),
+        "default" => other.has_default_route.cmp(&one.has_default_route),
         "name" => one.interface.cmp(&other.interface),
         "private" => networks::is_private(other.ip()).cmp(&networks::is_private(one.ip())),
         "size" => one.network.prefix_len().cmp(&other.network.prefix_len()),
@@ -288,11 +280,8 @@ fn sort(orders: &str, list: &[HostAddress]) -> Result<Vec<HostAddress>, String> 
     let mut sorted = list.to_vec();
     sorted.sort_by(|one, other| {
         let results = orders.iter().map(|order| {
-            if order.starts_with('-') {
-                compare(order, other, one)
-            } else {
-                compare(order, one, other)
-            }
+            let result = compare(order, one, other);
+            if order.starts_with('-') { result.reverse() } else { result }
         });
         results.fold(Ordering::Equal, Ordering::then)
     });

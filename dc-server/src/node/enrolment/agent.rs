@@ -12,7 +12,7 @@ use anyhow::Context;
 use api::{acl::Secret, rpc::rebuild::ClusterFingerprint};
 use bytes::Bytes;
 use certs::{
-    identity::{Identity, IdentityDomains},
+    identity::IdentityDomains,
     store::{KeyStore, WallClock},
 };
 use futures::future::OptionFuture;
@@ -20,11 +20,11 @@ use host::files;
 use lan_agent::{pool::LanPool, sockets::address::resolve, tokens::AgentTokens};
 use primitives::{msgpack, text};
 use serde_json::Value;
-use topology::{NodeName, NodeRole};
+use topology::NodeName;
 use tracing::warn;
 use transport::{
     enroll::{ChannelBinding, EnrolmentClient, EnrolmentConfig, EnrolmentSource},
-    sockets::SocketFactory,
+    sockets::KernelSockets,
 };
 
 use super::{Credentials, rebuilt_servers::Reenrolment};
@@ -32,6 +32,7 @@ use crate::{
     auto_join::{self, JoinSource},
     config::agent::{
         AgentConfig,
+        addresses::SERVER_PORT,
         cluster::GossipKey,
         enrolment::{CERTIFICATE_FILE, ClientEnrolment, IntroToken, server_addresses},
     },
@@ -43,9 +44,6 @@ pub(super) const SETTINGS_FILE: &str = "auto-config.json";
 
 /// Longest file with settings or a JWT.
 const FILE_LEN_MAX: u64 = 64 * 1024;
-
-/// Default port of the server link.
-const SERVER_PORT: u16 = 8300;
 
 /// Renews the certificate of an agent.
 pub struct CertificateRenewal {
@@ -70,10 +68,9 @@ impl CertificateRenewal {
 pub async fn keys(
     config: &AgentConfig,
     enrolment: &ClientEnrolment,
-    sockets: Arc<dyn SocketFactory>,
     tokens: AgentTokens,
 ) -> anyhow::Result<(KeyStore, CertificateRenewal)> {
-    let client = client(config, enrolment, sockets)?;
+    let client = client(config, enrolment)?;
     let new_source =
         || AgentSource { tokens: tokens.clone(), ..AgentSource::new(config, enrolment) };
     let source = new_source();
@@ -92,13 +89,9 @@ pub async fn keys(
 
 /// Returns the settings from `auto_config`: those that are stored with a certificate, or new
 /// ones, for which it waits until a server accepts the JWT. They have the form of a configuration.
-pub async fn settings(
-    config: &AgentConfig,
-    enrolment: &ClientEnrolment,
-    sockets: Arc<dyn SocketFactory>,
-) -> anyhow::Result<Value> {
+pub async fn settings(config: &AgentConfig, enrolment: &ClientEnrolment) -> anyhow::Result<Value> {
     let file = data_dir(config)?.join(SETTINGS_FILE);
-    let client = client(config, enrolment, sockets)?;
+    let client = client(config, enrolment)?;
     if client.stored().is_some() {
         match read_settings(&file) {
             Ok(stored) => return Ok(stored),
@@ -128,17 +121,14 @@ fn data_dir(config: &AgentConfig) -> anyhow::Result<&PathBuf> {
 pub(super) fn client(
     config: &AgentConfig,
     enrolment: &ClientEnrolment,
-    sockets: Arc<dyn SocketFactory>,
 ) -> anyhow::Result<EnrolmentClient> {
-    let dc = config.datacenter.clone();
-    let node = config.node_name.clone();
     Ok(EnrolmentClient::new(EnrolmentConfig {
-        me: Identity::new(dc, NodeRole::Client, Some(node)),
+        me: config.identity(),
         authorities: enrolment.ca.clone(),
         file: data_dir(config)?.join(CERTIFICATE_FILE),
         domains: IdentityDomains::new(Some(&config.domain)),
         clock: WallClock::System,
-        sockets,
+        sockets: Arc::new(KernelSockets),
         bind: config.addresses.link.bind.ip(),
     }))
 }

@@ -71,12 +71,9 @@ impl EnrolmentBackend for ServerAgent {
 
     fn create_agent_token(&self, node: &NodeName) -> SendFuture<Result<Secret, RpcError>> {
         let mut random: SmallRng = rand::make_rng();
-        let mut id = || Builder::from_random_bytes(random.random()).into_uuid();
-        let request = RpcRequest::new(
-            Operation::AclAgentToken { node: node.as_str().into() },
-            id(),
-            Instant::now() + TOKEN_TIMEOUT,
-        );
+        let id = Builder::from_random_bytes(random.random()).into_uuid();
+        let operation = Operation::AclAgentToken { node: node.as_str().into() };
+        let request = RpcRequest::new(operation, id, Instant::now() + TOKEN_TIMEOUT);
         let dispatch = Arc::clone(&self.dispatch);
         Box::pin(async move {
             let answer = dispatch.call(request, Origin::Agent).await?;

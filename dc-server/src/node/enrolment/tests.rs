@@ -177,7 +177,7 @@ impl Scenario {
         let tokens = AgentTokens::new(TokenValues { agent, ..TokenValues::default() }, None);
         let mut source = self.source(&config, jwt);
         source.tokens = tokens;
-        let client = client(&config, &self.enrolment, Arc::new(KernelSockets)).unwrap();
+        let client = client(&config, &self.enrolment).unwrap();
         client.attempt(&source, None).await.map(|enrolled| enrolled.settings)
     }
 }
@@ -250,7 +250,7 @@ async fn a_jwt_must_permit_the_name() {
         let config = agent_config(&scenario.home, "web", "");
         let config = AgentConfig { node_name: NodeName::new(node).unwrap(), ..config };
         let source = scenario.source(&config, Some(jwt));
-        let client = client(&config, &scenario.enrolment, Arc::new(KernelSockets)).unwrap();
+        let client = client(&config, &scenario.enrolment).unwrap();
         let error = client.attempt(&source, None).await.err().unwrap().to_string();
         assert!(error.contains(expected), "{error}");
     }
@@ -267,18 +267,17 @@ async fn auto_config_returns_settings_that_survive_a_restart() {
     fs::write(&file, jwt(&key, "web") + "\n").unwrap();
     scenario.enrolment.intro_token = Some(IntroToken::File(file));
     let config = agent_config(&scenario.home, "web", "");
-    let sockets = Arc::new(KernelSockets);
-    let obtained = settings(&config, &scenario.enrolment, sockets.clone()).await.unwrap();
+    let obtained = settings(&config, &scenario.enrolment).await.unwrap();
     assert_eq!(obtained["encrypt"], GOSSIP_KEY);
     assert_eq!(obtained["primary_datacenter"], "dc1");
     assert_eq!(obtained["retry_join"], json!(["10.0.0.1:8301"]));
     assert_eq!(obtained["acl"]["enabled"], true);
     assert_eq!(obtained["acl"]["tokens"], json!({ "agent": "token-of-web" }));
     scenario.serving.abort();
-    let stored = settings(&config, &scenario.enrolment, sockets.clone()).await.unwrap();
+    let stored = settings(&config, &scenario.enrolment).await.unwrap();
     assert_eq!(stored, obtained);
     let (keys, _renewal) =
-        keys(&config, &scenario.enrolment, sockets, AgentTokens::default()).await.unwrap();
+        keys(&config, &scenario.enrolment, AgentTokens::default()).await.unwrap();
     assert_eq!(keys.identity().to_string(), "client web of dc1");
 }
 
@@ -287,7 +286,7 @@ async fn only_another_cluster_enrols_an_agent_again() {
     let key = TestKey::ec();
     let scenario = Scenario::start(Acls::Enabled, "", Some(authorization(&key)));
     let config = agent_config(&scenario.home, "web", "");
-    let web = client(&config, &scenario.enrolment, Arc::new(KernelSockets)).unwrap();
+    let web = client(&config, &scenario.enrolment).unwrap();
     let mut source = scenario.source(&config, Some(jwt(&key, "web")));
 
     source.issuer = Some(ClusterFingerprint::of(CLUSTER));
@@ -303,7 +302,7 @@ async fn a_certificate_can_be_renewed_without_a_jwt() {
     let key = TestKey::ec();
     let scenario = Scenario::start(Acls::Disabled, "", Some(authorization(&key)));
     let config = agent_config(&scenario.home, "web", "");
-    let web = client(&config, &scenario.enrolment, Arc::new(KernelSockets)).unwrap();
+    let web = client(&config, &scenario.enrolment).unwrap();
     let with_jwt = scenario.source(&config, Some(jwt(&key, "web")));
     let keys = web.attempt(&with_jwt, None).await.unwrap().keys;
     let source = scenario.source(&config, None);
@@ -312,7 +311,7 @@ async fn a_certificate_can_be_renewed_without_a_jwt() {
     assert!(error.contains("requires a token or a JWT"), "{error}");
     // The certificate of one agent is no proof for the name of another one.
     let config = agent_config(&scenario.home, "other", "");
-    let other = client(&config, &scenario.enrolment, Arc::new(KernelSockets)).unwrap();
+    let other = client(&config, &scenario.enrolment).unwrap();
     let error = other.attempt(&source, Some(&keys)).await.err().unwrap().to_string();
     assert!(error.contains("requires a token or a JWT"), "{error}");
 }

@@ -79,9 +79,16 @@ async fn no_command_prints_control_characters() {
     let mut groups = vec![(String::new(), String::new())];
     while let Some((group, outer_help)) = groups.pop() {
         let help = run(format!("{group} -help").trim()).await;
-        let is_title = |line: &str| line == "Subcommands:" || line == "Available commands are:";
-        let listed = help.lines().skip_while(|line| !is_title(line) || help == outer_help).skip(1);
-        for name in listed.map_while(|line| line.split_whitespace().next()) {
+        // The help of the program has several lists, each below its own heading.
+        let listed: Vec<&str> = if group.is_empty() {
+            help.lines().filter(|line| line.starts_with("    ")).collect()
+        } else {
+            help.lines()
+                .skip_while(|line| *line != "Subcommands:" || help == outer_help)
+                .skip(1)
+                .collect()
+        };
+        for name in listed.into_iter().map_while(|line| line.split_whitespace().next()) {
             let command = format!("{group} {name}").trim().to_owned();
             assert!(run(&format!("{command} -@")).await.len() > 1, "{command}");
             groups.push((command, help.clone()));

@@ -76,7 +76,9 @@ pub(crate) fn describe_command(command: &[&str], parent: &str, lines: &mut BTree
     }
     for line in help.lines() {
         is_list = match line {
-            "Subcommands:" | "Available commands are:" => true,
+            // The help of the program consists of lists of commands.
+            _ if command.is_empty() => true,
+            "Subcommands:" => true,
             "" => false,
             _ => is_list,
         };

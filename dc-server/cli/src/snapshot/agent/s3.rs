@@ -42,7 +42,7 @@ const PARTS_MAX: u64 = 10_000;
 const LIST_PAGES_MAX: usize = 100;
 
 pub(super) struct S3Storage {
-    settings: S3Settings,
+    pub(super) settings: S3Settings,
     bucket: Bucket,
     client: AwsClient,
 }
@@ -61,14 +61,6 @@ impl S3Storage {
         }
         let client = AwsClient::new(environment, "s3", &region, credentials);
         Ok(Self { settings, bucket, client })
-    }
-
-    pub(super) fn scratch_dir(&self) -> &Path {
-        &self.settings.scratch_dir
-    }
-
-    pub(super) fn has_static_name(&self) -> bool {
-        self.settings.static_name.is_some()
     }
 
     fn object(&self, name: &str) -> String {

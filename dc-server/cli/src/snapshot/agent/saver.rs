@@ -19,18 +19,16 @@ use super::{
     settings::Settings,
     storage::Storage,
 };
-use crate::snapshot::save::{self, SnapshotFormat};
+use crate::snapshot::save;
 
 /// Pause after a failure. Shorter intervals have shorter pauses.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(super) struct Saver {
-    agent: AgentConnection,
-    datacenter: String,
-    storage: Storage,
-    /// Number of snapshots to keep; 0: all.
-    retain: usize,
-    format: SnapshotFormat,
+pub(super) struct Saver<'a> {
+    pub(super) agent: AgentConnection,
+    pub(super) datacenter: String,
+    pub(super) storage: Storage,
+    pub(super) settings: &'a Settings,
 }
 
 /// A snapshot in the storage.
@@ -49,21 +47,11 @@ pub(super) enum StopReason {
     Failures,
 }
 
-impl Saver {
-    pub(super) fn new(
-        agent: AgentConnection,
-        datacenter: String,
-        storage: Storage,
-        settings: &Settings,
-    ) -> Self {
-        Self { agent, datacenter, storage, retain: settings.retain, format: settings.format }
-    }
-
+impl Saver<'_> {
     /// Saves a snapshot in each interval, until `stop` is canceled or too many have failed.
     pub(super) async fn run(
         &mut self,
         interval: Duration,
-        max_failures: u32,
         status: &watch::Sender<SavingStatus>,
         stop: CancellationToken,
     ) -> StopReason {
@@ -101,7 +89,7 @@ impl Saver {
                     report(CheckStatus::Critical, error);
                 }
             }
-            if failures >= max_failures {
+            if failures >= self.settings.max_failures {
                 return StopReason::Failures;
             }
         }
@@ -120,7 +108,7 @@ impl Saver {
     }
 
     fn rotates(&self) -> bool {
-        self.retain > 0 && self.storage.keeps_old_snapshots()
+        self.settings.retain > 0 && self.storage.keeps_old_snapshots()
     }
 
     /// Saves a snapshot, and then deletes old ones.
@@ -130,7 +118,7 @@ impl Saver {
         let saved = tokio::select! {
             biased;
             () = stop.cancelled() => bail!("interrupted"),
-            saved = save::to_file(&mut self.agent, &file, self.format) => saved?,
+            saved = save::to_file(&mut self.agent, &file, self.settings.format) => saved?,
         };
         let stored = StoredFile { name, len: saved.len };
         self.storage.store(&file, &stored, stop).await?;
@@ -145,7 +133,7 @@ impl Saver {
 
     async fn delete_expired(&self, saved: &StoredFile) -> anyhow::Result<()> {
         let stored = self.storage.list(&names::prefix(&self.datacenter)).await?;
-        let expired = names::expired(&self.datacenter, &stored, saved, self.retain);
+        let expired = names::expired(&self.datacenter, &stored, saved, self.settings.retain);
         for name in expired.context("the new snapshot is not listed with its full size")? {
             self.storage.delete(&name).await.with_context(|| name.clone())?;
             info!(name, "deleted old snapshot");

@@ -8,7 +8,7 @@ use primitives::duration;
 use crate::{
     aws::{AwsEnvironment, credentials::Credentials},
     flags::{Flag, ParsedArgs},
-    logging::LogOptions,
+    logging::{self, LogOptions},
     snapshot::save::SnapshotFormat,
 };
 
@@ -137,10 +137,7 @@ impl Settings {
         }
         let max_failures = options.number("max-failures", 3)?;
         ensure!(max_failures > 0, "-max-failures must be at least 1");
-        let level = text("log-level", "info");
-        let level = host::log::parse_level(&level).with_context(|| {
-            format!("-log-level: unknown level {level:?}: use trace, debug, info, warn or err")
-        })?;
+        let level = logging::parse_level(&text("log-level", "info")).context("-log-level")?;
         let storage = match options.flag("aws-s3-bucket") {
             Some(bucket) => StorageSettings::S3(s3(&options, bucket)?.into()),
             None => StorageSettings::Local(text("local-path", ".").into()),

@@ -32,7 +32,7 @@ impl Storage {
     pub(super) fn local_file(&self, name: &str) -> PathBuf {
         match self {
             Self::Local(dir) => dir.join(name),
-            Self::S3(storage) => storage.scratch_dir().join(name),
+            Self::S3(storage) => storage.settings.scratch_dir.join(name),
         }
     }
 
@@ -61,7 +61,7 @@ impl Storage {
     pub(super) fn keeps_old_snapshots(&self) -> bool {
         match self {
             Self::Local(_) => true,
-            Self::S3(storage) => !storage.has_static_name(),
+            Self::S3(storage) => storage.settings.static_name.is_none(),
         }
     }
 

@@ -36,6 +36,7 @@ use api::{
 };
 use arc_swap::ArcSwap;
 use primitives::{duration, hash::short_hash};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -226,8 +227,21 @@ impl Agent {
 
     /// Sends a request on behalf of the agent itself, to the local datacenter.
     pub(crate) async fn call_as_agent(&self, operation: Operation) -> Result<Answer, RpcError> {
-        let token = self.config.tokens.current().for_agent().clone();
-        self.call_with_token(operation, token).await
+        self.call(self.own_request(operation)).await
+    }
+
+    /// Like [`Agent::call_as_agent`], and decodes the answer as JSON.
+    pub(crate) async fn call_for_json<T: DeserializeOwned>(
+        &self,
+        operation: Operation,
+    ) -> Result<T, RpcError> {
+        let answer = self.call_as_agent(operation).await?;
+        serde_json::from_slice(&answer.body).map_err(|error| RpcError::Failed(error.to_string()))
+    }
+
+    /// Returns a request to the local datacenter with the token of the agent.
+    pub(crate) fn own_request(&self, operation: Operation) -> RpcRequest {
+        self.request(operation, self.config.tokens.current().for_agent().clone(), None)
     }
 
     /// Like [`Agent::call_as_agent`], with another token than that of the agent.
@@ -331,8 +345,7 @@ impl Agent {
     /// Returns the current time in milliseconds since 1970, derived from the start time and the
     /// monotonic clock.
     pub fn now_ms(&self) -> u64 {
-        let age = duration::millis(self.uptime());
-        self.config.started_ms.saturating_add(age)
+        self.config.started_ms.saturating_add(duration::millis(self.uptime()))
     }
 
     fn new_id(&self, high: u64) -> Uuid {

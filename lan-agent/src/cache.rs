@@ -145,7 +145,7 @@ impl Cache {
             write_lock: Mutex::default(),
             bytes: AtomicIsize::new(0),
             bytes_max,
-            file: file.map(CacheFile::new),
+            file: file.map(|path| CacheFile { path, failed: Mutex::default() }),
             known_failures: ArcSwap::default(),
             metrics: CacheMetrics::resolve(),
         }))
@@ -198,11 +198,7 @@ impl Cache {
 
     /// Removes the answer of an entry, because the servers know that none of its instances is left.
     pub(crate) fn discard(&self, entry: &Arc<CacheEntry>) {
-        self.change(entry, || {
-            let before = entry.size();
-            entry.clear();
-            entry.size() as isize - before as isize
-        });
+        self.change(entry, || entry.clear());
     }
 
     /// Stores an answer in an entry.
@@ -248,12 +244,13 @@ impl Cache {
         self.0.table.load().len()
     }
 
-    /// Changes an entry, unless it was removed from the table. `change` returns the change in size in
-    /// bytes.
-    fn change(&self, entry: &Arc<CacheEntry>, change: impl FnOnce() -> isize) {
+    /// Changes an entry and counts its new size, unless it was removed from the table.
+    fn change(&self, entry: &Arc<CacheEntry>, change: impl FnOnce()) {
         let _writing = self.0.write_lock.lock();
         if !entry.evicted.is_cancelled() {
-            self.count_bytes(change());
+            let before = entry.size();
+            change();
+            self.count_bytes(entry.size() as isize - before as isize);
             self.evict_excess(entry);
         }
     }
@@ -311,23 +308,17 @@ pub(crate) fn freshness(
     now_ms: u64,
     leaderless_since_ms: Option<u64>,
 ) -> EntryFreshness {
-    let refresh = entry.refresh_state();
     let last_confirmed_ms = entry.last_confirmed_ms();
-    let (refresh, confirmed_ms) = match (refresh, leaderless_since_ms) {
-        (RefreshState::Active, None) => (refresh, now_ms),
+    let (refresh, confirmed_ms) = match (entry.refresh_state(), leaderless_since_ms) {
+        (RefreshState::Active, None) => (RefreshState::Active, now_ms),
         // The query still waits, but at a server that receives no changes.
-        (RefreshState::Active, Some(leaderless_since_ms)) => {
-            let last_certain_ms =
-                leaderless_since_ms.saturating_sub(DETECTION_TIME_MAX.as_millis() as u64);
-            (
-                RefreshState::Interrupted,
-                last_confirmed_ms.clamp(last_certain_ms, leaderless_since_ms),
-            )
+        (RefreshState::Active, Some(since_ms)) => {
+            let last_certain_ms = since_ms.saturating_sub(DETECTION_TIME_MAX.as_millis() as u64);
+            (RefreshState::Interrupted, last_confirmed_ms.clamp(last_certain_ms, since_ms))
         }
-        (_, leaderless_since_ms) => {
-            (refresh, last_confirmed_ms.min(leaderless_since_ms.unwrap_or(u64::MAX)))
-        }
+        (refresh, since_ms) => (refresh, last_confirmed_ms.min(since_ms.unwrap_or(u64::MAX))),
     };
+
     EntryFreshness { refresh, age: Duration::from_millis(now_ms.saturating_sub(confirmed_ms)) }
 }
 

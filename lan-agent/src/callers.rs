@@ -24,7 +24,7 @@ use api::{
     catalog::Text,
     poll,
     rpc::{
-        Operation, RpcError,
+        Operation,
         callers::{CALLERS_MAX, CallerAssignment, CallerCoverage, CallerReport},
     },
 };
@@ -96,7 +96,8 @@ async fn report_callers(agent: &Agent, own: OwnConnections) {
         }
 
         if Instant::now() >= report_at {
-            let pause = match exchange(agent, sampler.report(agent)).await {
+            let report = Operation::ReportCallers(sampler.report(agent));
+            let pause = match agent.call_for_json::<Option<CallerAssignment>>(report).await {
                 Ok(Some(assignment)) => {
                     sampler.assign(agent, assignment.instances);
                     assignment.interval
@@ -114,14 +115,6 @@ async fn report_callers(agent: &Agent, own: OwnConnections) {
         }
         sleep(SAMPLE_INTERVAL).await;
     }
-}
-
-async fn exchange(
-    agent: &Agent,
-    report: CallerReport,
-) -> Result<Option<CallerAssignment>, RpcError> {
-    let answer = agent.call_as_agent(Operation::ReportCallers(report)).await?;
-    serde_json::from_slice(&answer.body).map_err(|error| RpcError::Failed(error.to_string()))
 }
 
 impl Sampler {
@@ -182,14 +175,11 @@ impl Sampler {
                 wildcard_ports.insert(server.port());
             }
             for index in by_port.get(&server.port()).into_iter().flatten() {
+                let instance = &mut instances[*index];
                 if self.own.contains(&socket.ends) {
-                    instances[*index].add_own_socket(socket);
+                    instance.add_own_socket(socket);
                 } else {
-                    instances[*index].add_socket(
-                        socket,
-                        wildcard_ports.contains(&server.port()),
-                        now,
-                    );
+                    instance.add_socket(socket, wildcard_ports.contains(&server.port()), now);
                 }
             }
         })

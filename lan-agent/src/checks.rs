@@ -41,12 +41,11 @@ mod docker;
 
 mod os_service;
 
-mod callback;
 mod json_client;
 
 mod alias;
 
-use std::{collections::BTreeMap, mem, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use api::{
     catalog::{CheckStatus, Text},
@@ -57,16 +56,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::process::{ProcessTree, kill_tree, run_on_new_thread};
 pub use self::{
     alias::CatalogReader,
     docker::DockerHost,
     json_client::{JsonClient, JsonRequest, JsonResponse},
     output::truncate_output,
     tls::CheckCredentials,
-};
-pub(crate) use self::{
-    callback::CallbackClient,
-    process::{ProcessTree, kill_tree, run_on_new_thread},
 };
 
 use self::{
@@ -127,17 +123,13 @@ impl CheckRunner {
         catalog: Arc<dyn CatalogReader>,
         stop: CancellationToken,
     ) {
-        let context = ProbeContext::new(
-            config.credentials,
-            config.docker,
-            config.proxies,
-            config.connections,
-        );
+        let Config { seed, credentials, docker, proxies, connections } = config;
+        let context = ProbeContext::new(credentials, docker, proxies, connections);
         let local_state = local.clone();
         let prepare =
             Box::new(move |check: &_| prepare(check, local_state.output_len_max(check), &context));
-        let limits = RunLimits::for_process();
-        CheckDriver::new(config.seed, limits, prepare, local, catalog).run(self.0, stop).await;
+        let limits = RunLimits::for_open_files(host::process_limits::open_files());
+        CheckDriver::new(seed, limits, prepare, local, catalog).run(self.0, stop).await;
     }
 }
 
@@ -145,31 +137,20 @@ impl CheckControl for CheckRunner {
     /// Runs a check and replaces the one with the same ID. If that one has the same definition, it
     /// continues undisturbed.
     fn start(&self, check: &CheckDefinition) {
-        self.0.submit(&check.id, |last| CheckCommand::Start {
-            definition: Arc::new(check.clone()),
-            restart: matches!(
-                last,
-                Some(CheckCommand::Stop | CheckCommand::Start { restart: true, .. })
-            ),
-        });
+        let definition = Arc::new(check.clone());
+        let mut pending = self.0.pending.lock();
+        let restart = matches!(
+            pending.get(&check.id),
+            Some(CheckCommand::Stop | CheckCommand::Start { restart: true, .. })
+        );
+        pending.insert(check.id.clone(), CheckCommand::Start { definition, restart });
+        self.0.added.notify_one();
     }
 
     /// Stops a check and kills its current run.
     fn stop(&self, id: &Text) {
-        self.0.submit(id, |_| CheckCommand::Stop);
-    }
-}
-
-impl PendingCommands {
-    fn submit(&self, check: &Text, command: impl FnOnce(Option<&CheckCommand>) -> CheckCommand) {
-        let mut open = self.pending.lock();
-        let command = command(open.get(check));
-        open.insert(check.clone(), command);
-        self.added.notify_one();
-    }
-
-    fn take(&self) -> BTreeMap<Text, CheckCommand> {
-        mem::take(&mut *self.pending.lock())
+        self.0.pending.lock().insert(id.clone(), CheckCommand::Stop);
+        self.0.added.notify_one();
     }
 }
 

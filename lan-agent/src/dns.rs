@@ -50,7 +50,6 @@ pub struct Config {
 #[error("DNS cannot listen on {addr}")]
 pub struct DnsBindError {
     pub addr: SocketAddr,
-    #[source]
     pub source: io::Error,
 }
 

@@ -471,7 +471,7 @@ impl LocalServices {
         let changed = self.with(|state| {
             let rerouted = state.expose_checks(&self.0.expose_ports);
             rerouted.iter().for_each(|check| self.0.check_control.start(check));
-            state.take_changed()
+            std::mem::take(&mut state.changed)
         });
         self.0.watchers.wake(&changed);
         self.0.changes.send_modify(|count| *count += 1);

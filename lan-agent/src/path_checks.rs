@@ -77,7 +77,7 @@ pub async fn run(
         request.results.clear();
         next_round = Instant::now() + ROUND_TIME;
 
-        let assignment = match exchange(&agent, signal).await {
+        let assignment = match agent.call_for_json(Operation::Signals(signal)).await {
             Ok(assignment) => assignment,
             // Other parts of the agent report a missing leader or a missing server.
             Err(error @ (RpcError::Bad(_) | RpcError::Denied(_))) => {
@@ -118,9 +118,4 @@ async fn add_remote_lookups(agent: &Agent, scope: &ServiceScope, moved: &mut Vec
         }
         agent.remote_lookups.wait().await;
     }
-}
-
-async fn exchange(agent: &Agent, request: SignalRequest) -> Result<PathAssignment, RpcError> {
-    let answer = agent.call_as_agent(Operation::Signals(request)).await?;
-    serde_json::from_slice(&answer.body).map_err(|error| RpcError::Failed(error.to_string()))
 }

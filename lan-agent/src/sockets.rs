@@ -21,10 +21,7 @@ pub(crate) const BACKLOG: u32 = 1024;
 
 /// Starts to listen on a TCP address.
 pub(crate) fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
-    let socket = match addr {
-        SocketAddr::V4(_) => TcpSocket::new_v4()?,
-        SocketAddr::V6(_) => TcpSocket::new_v6()?,
-    };
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     // Allows a restarted agent to use the port while old connections are closing.
     socket.set_reuseaddr(true)?;
     socket.bind(addr)?;

@@ -74,13 +74,13 @@ struct SyncSchedule {
     is_requested: bool,
     /// Why the agent may not read the catalog. Its registrations are then not compared.
     denied_comparison: Option<String>,
+    random: SmallRng,
 }
 
 impl SyncSchedule {
     /// Returns when to sync if nothing changes.
     fn next_sync(&self, local: &LocalServices) -> Instant {
-        let rejected = || local.read(|state| state.rejected.next_retry());
-        self.retry_at.unwrap_or_else(|| match rejected() {
+        self.retry_at.unwrap_or_else(|| match next_retry_of_rejected(local) {
             Some(retry) => retry.min(self.full_sync_at),
             None => self.full_sync_at,
         })
@@ -88,21 +88,28 @@ impl SyncSchedule {
 
     /// Tells whether the servers have denied the comparison, or a change that is still needed.
     fn is_denied(&self, local: &LocalServices) -> bool {
-        self.denied_comparison.is_some()
-            || local.read(|state| state.rejected.next_retry().is_some())
+        self.denied_comparison.is_some() || next_retry_of_rejected(local).is_some()
     }
 
     /// Brings the next retry forward.
-    fn retry_soon(&mut self, random: &mut SmallRng) {
-        let soon = Instant::now() + random_delay(random, RECOVERY_SPREAD);
+    fn retry_soon(&mut self) {
+        let soon = Instant::now() + self.random_delay(RECOVERY_SPREAD);
         self.retry_at = self.retry_at.map(|retry| retry.min(soon));
     }
 
     /// Brings the next full sync forward.
-    fn compare_soon(&mut self, random: &mut SmallRng, members: usize) {
-        let soon = Instant::now() + random_delay(random, RECOVERY_SPREAD * spread_factor(members));
+    fn compare_soon(&mut self, members: usize) {
+        let soon = Instant::now() + self.random_delay(RECOVERY_SPREAD * spread_factor(members));
         self.full_sync_at = self.full_sync_at.min(soon);
     }
+
+    fn random_delay(&mut self, max: Duration) -> Duration {
+        max.mul_f64(self.random.random_range(0.0..1.0))
+    }
+}
+
+fn next_retry_of_rejected(local: &LocalServices) -> Option<Instant> {
+    local.read(|state| state.rejected.next_retry())
 }
 
 /// Syncs this node to the catalog and expires checks until the agent stops.
@@ -122,13 +129,13 @@ pub async fn run(agent: Arc<Agent>, seed: u64) {
 
 async fn sync_loop(agent: &Agent, health: &watch::Sender<SyncHealth>, seed: u64) {
     let local = &agent.local;
-    let mut random = SmallRng::seed_from_u64(seed);
     let mut schedule = SyncSchedule {
         full_sync_at: Instant::now(),
         retry_at: None,
         retry_delays: RETRY_BACKOFF.delays(),
         is_requested: false,
         denied_comparison: None,
+        random: SmallRng::seed_from_u64(seed),
     };
     let mut pool = agent.pool.changes();
     let mut status = agent.rpc_client.server_status();
@@ -141,13 +148,11 @@ async fn sync_loop(agent: &Agent, health: &watch::Sender<SyncHealth>, seed: u64)
             () = local.0.sync_requested.notified() => schedule.is_requested = true,
             () = local.0.sync_needed.notified() => {}
             () = local.0.full_sync_needed.notified() => schedule.full_sync_at = Instant::now(),
-            Ok(()) = pool.changed(), if schedule.retry_at.is_some() => {
-                schedule.retry_soon(&mut random);
-            }
+            Ok(()) = pool.changed(), if schedule.retry_at.is_some() => schedule.retry_soon(),
             Ok(()) = status.changed() => {
                 if status.borrow_and_update().is_connected() {
-                    schedule.retry_soon(&mut random);
-                    schedule.compare_soon(&mut random, agent.pool.size());
+                    schedule.retry_soon();
+                    schedule.compare_soon(agent.pool.size());
                 }
             }
             Ok(()) = tokens.changed() => {
@@ -166,8 +171,8 @@ async fn sync_loop(agent: &Agent, health: &watch::Sender<SyncHealth>, seed: u64)
                 Err(error) => SyncHealth::after(error),
             });
             match result {
-                Ok(full) => handle_success(agent, &mut schedule, &mut random, full),
-                Err(error) => handle_failure(agent, &mut schedule, &mut random, &error),
+                Ok(full) => handle_success(agent, &mut schedule, full),
+                Err(error) => handle_failure(agent, &mut schedule, &error),
             }
             schedule.is_requested = false;
             local.0.attempted_changes.send_replace(Some(changes));
@@ -175,12 +180,12 @@ async fn sync_loop(agent: &Agent, health: &watch::Sender<SyncHealth>, seed: u64)
     }
 }
 
-fn handle_success(agent: &Agent, schedule: &mut SyncSchedule, random: &mut SmallRng, full: bool) {
+fn handle_success(agent: &Agent, schedule: &mut SyncSchedule, full: bool) {
     let local = &agent.local;
     let now = Instant::now();
     local.record_sync(full);
     let is_recovered = local.0.failures.swap(0, Ordering::Relaxed) > 0;
-    if is_recovered && local.read(|state| state.rejected.next_retry().is_none()) {
+    if is_recovered && next_retry_of_rejected(local).is_none() {
         info!("services and checks synced to the servers again");
     }
     schedule.retry_at = None;
@@ -189,16 +194,11 @@ fn handle_success(agent: &Agent, schedule: &mut SyncSchedule, random: &mut Small
         schedule.full_sync_at = now + agent.pool.poll_interval(DENIED_INTERVAL);
     } else if full {
         let scale = spread_factor(agent.pool.size());
-        schedule.full_sync_at = now + FULL_INTERVAL + random_delay(random, FULL_INTERVAL * scale);
+        schedule.full_sync_at = now + FULL_INTERVAL + schedule.random_delay(FULL_INTERVAL * scale);
     }
 }
 
-fn handle_failure(
-    agent: &Agent,
-    schedule: &mut SyncSchedule,
-    random: &mut SmallRng,
-    error: &RpcError,
-) {
+fn handle_failure(agent: &Agent, schedule: &mut SyncSchedule, error: &RpcError) {
     let now = Instant::now();
     let failures = agent.local.0.failures.fetch_add(1, Ordering::Relaxed) + 1;
     const TEXT: &str = "could not sync services and checks to the servers; retrying later";
@@ -208,7 +208,7 @@ fn handle_failure(
         warn!(%error, failures, "{TEXT}");
     }
     let delay = schedule.retry_delays.next_delay();
-    schedule.retry_at = Some(now + delay + random_delay(random, delay));
+    schedule.retry_at = Some(now + delay + schedule.random_delay(delay));
     // Changes sent before the failure may or may not have been applied.
     schedule.full_sync_at = now;
 }
@@ -216,10 +216,6 @@ fn handle_failure(
 /// Returns the factor by which the random delay of full syncs grows with the pool.
 fn spread_factor(members: usize) -> u32 {
     members.div_ceil(SMALL_POOL).max(1).next_power_of_two().ilog2() + 1
-}
-
-fn random_delay(random: &mut SmallRng, max: Duration) -> Duration {
-    max.mul_f64(random.random_range(0.0..1.0))
 }
 
 /// Syncs all permitted changes. Returns whether it was a full sync.

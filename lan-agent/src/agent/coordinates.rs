@@ -36,12 +36,7 @@ const RESEND_AFTER: Duration = Duration::from_secs(600);
 /// Sends updates until the agent stops. Returns immediately if the node does not measure round
 /// trips.
 pub async fn run(agent: Arc<Agent>, seed: u64) {
-    let stopping = agent.stopping().clone();
-    tokio::select! {
-        biased;
-        () = stopping.cancelled() => {}
-        () = send_updates(&agent, SmallRng::seed_from_u64(seed)) => {}
-    }
+    agent.stopping().run_until_cancelled(send_updates(&agent, SmallRng::seed_from_u64(seed))).await;
 }
 
 async fn send_updates(agent: &Agent, mut random: SmallRng) {

@@ -33,9 +33,7 @@ pub struct ProcessHandles {
 
 impl Default for ProcessHandles {
     fn default() -> Self {
-        let registry = MetricsRegistry::default();
-        let reloads = ReloadHandle::default();
-        Self { registry, reloads, log: Arc::new(NoLog) }
+        Self { registry: Default::default(), reloads: Default::default(), log: Arc::new(NoLog) }
     }
 }
 

@@ -140,10 +140,9 @@ impl Agent {
     async fn require_register(&self, definition: &ServiceDefinition) -> Result<(), RpcError> {
         let authorizer = self.client_authorizer(&definition.token).await?;
         authorizer.require_registration(&definition.service, &self.config.acl)?;
-        definition
-            .checks
-            .iter()
-            .try_for_each(|check| self.require_check_write(&authorizer, &check.id))?;
+        for check in &definition.checks {
+            self.require_check_write(&authorizer, &check.id)?;
+        }
         self.require_service_write(&authorizer, &definition.service.id)?;
         self.local.read(|state| {
             let replaced = state.service_ignoring_case(&definition.service.id);

@@ -46,8 +46,8 @@ pub struct CacheEntry {
     /// Whether a task refreshes the entry.
     has_refresher: AtomicBool,
     is_token_known: AtomicBool,
-    /// Incremented when the answer changes.
-    changes: watch::Sender<u64>,
+    /// Notified when the answer changes.
+    changes: watch::Sender<()>,
     pruned: ArcSwapOption<PrunedAnswer>,
     /// Only while the datacenter waits for its restore: the answer from before its rebuild, and when that was current.
     pub(crate) before_rebuild: ArcSwapOption<(Answer, u64)>,
@@ -79,7 +79,7 @@ impl CacheEntry {
             refresh_state: AtomicU8::new(NONE),
             has_refresher: AtomicBool::new(false),
             is_token_known: AtomicBool::new(false),
-            changes: watch::Sender::new(0),
+            changes: watch::Sender::new(()),
             pruned: ArcSwapOption::empty(),
             before_rebuild: ArcSwapOption::empty(),
             evicted: CancellationToken::new(),
@@ -134,7 +134,7 @@ impl CacheEntry {
     }
 
     /// Changes whenever the answer does.
-    pub fn changes(&self) -> watch::Receiver<u64> {
+    pub fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
@@ -176,7 +176,7 @@ impl CacheEntry {
         if self.refresh_state.swap(NONE, SeqCst) == ACTIVE {
             self.confirmed_ms.fetch_max(since_ms, Relaxed);
         }
-        self.changes.send_modify(|count| *count += 1);
+        self.changes.send_replace(());
     }
 
     /// Marks the answer as current and refreshed.
@@ -188,32 +188,29 @@ impl CacheEntry {
     pub(crate) fn interrupt_refresh(&self, since_ms: u64) {
         if self.refresh_state.swap(INTERRUPTED, Relaxed) == ACTIVE {
             self.confirmed_ms.fetch_max(since_ms, Relaxed);
-            self.changes.send_modify(|count| *count += 1);
+            self.changes.send_replace(());
         }
     }
 
-    /// Replaces the answer. Returns the change in size in bytes.
-    pub(super) fn replace(&self, answer: &Answer, now_ms: u64) -> isize {
-        let before = self.answer.load_full();
+    /// Replaces the answer, and records that it is current.
+    pub(super) fn replace(&self, answer: &Answer, now_ms: u64) {
         if !answer.meta.partial && self.before_rebuild.load().is_some() {
             self.before_rebuild.store(None);
         }
+
         // Servers without a leader report how old their state is.
         let contact_ms = duration::millis(answer.meta.last_contact);
         self.confirmed_ms.fetch_max(now_ms.saturating_sub(contact_ms), Relaxed);
-        let len = |answer: &Option<Arc<Answer>>| answer.as_ref().map_or(0, |it| it.body.len());
-        if before.as_deref().is_some_and(|before| is_same_answer(before, answer)) {
-            return 0;
+
+        if self.answer().is_none_or(|before| !is_same_answer(&before, answer)) {
+            self.answer.store(Some(Arc::new(answer.clone())));
+            self.unsaved.store(true, Relaxed);
+            self.changes.send_replace(());
         }
-        self.answer.store(Some(Arc::new(answer.clone())));
-        self.unsaved.store(true, Relaxed);
-        self.changes.send_modify(|count| *count += 1);
-        answer.body.len() as isize - len(&before) as isize
     }
 
-    /// Replaces the answer unless the new one is probably older. Returns the change in size in
-    /// bytes.
-    pub(super) fn update_unless_older(&self, answer: &Answer, now_ms: u64) -> isize {
+    /// Replaces the answer unless the new one is probably older.
+    pub(super) fn update_unless_older(&self, answer: &Answer, now_ms: u64) {
         // The indexes of answers with failover do not grow from one server to the next. But a late answer
         // must not replace that of a refresh, which would not repeat it.
         let is_comparable =
@@ -221,17 +218,16 @@ impl CacheEntry {
         let behind = is_comparable
             && self.answer.load().as_ref().is_some_and(|it| it.meta.index > answer.meta.index);
         let age_ms = now_ms.saturating_sub(self.confirmed_ms(now_ms));
-        if behind && u128::from(age_ms) < LOWER_INDEX_IGNORED_FOR.as_millis() {
-            return 0;
+        if !behind || u128::from(age_ms) >= LOWER_INDEX_IGNORED_FOR.as_millis() {
+            self.replace(answer, now_ms);
         }
-        self.replace(answer, now_ms)
     }
 
     /// Removes the answer. Blocking queries that wait for a change end.
     pub(super) fn clear(&self) {
         self.answer.store(None);
         self.pruned.store(None);
-        self.changes.send_modify(|count| *count += 1);
+        self.changes.send_replace(());
     }
 
     /// Restores an answer from the cache file.

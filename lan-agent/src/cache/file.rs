@@ -33,10 +33,10 @@ const HEADER: &[u8] = b"causeway cache 1\n";
 const FRAME_LEN: usize = 8;
 
 pub(super) struct CacheFile {
-    path: PathBuf,
+    pub(super) path: PathBuf,
     /// The last write error, so that it is logged only once. Locked from reading the entries until they are
     /// written.
-    failed: Mutex<Option<String>>,
+    pub(super) failed: Mutex<Option<String>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,9 +60,7 @@ pub(super) struct SavedEntry {
 impl SavedEntry {
     pub(super) fn new(key: CacheKey, answer: &Answer, confirmed_ms: u64, read_ms: u64) -> Self {
         let Answer { outcome, meta, body } = answer.clone();
-        let index = meta.index;
-        let is_token_known = false;
-        Self { key, outcome, index, body, confirmed_ms, read_ms, is_token_known }
+        Self { key, outcome, index: meta.index, body, confirmed_ms, read_ms, is_token_known: false }
     }
 
     pub(super) fn answer(&self) -> Answer {
@@ -87,10 +85,6 @@ enum CacheFileError {
 }
 
 impl CacheFile {
-    pub(super) fn new(path: PathBuf) -> Self {
-        Self { path, failed: Mutex::default() }
-    }
-
     fn report(&self, written: io::Result<()>, failed: &mut Option<String>) {
         let error = written.err().map(|error| error.to_string());
         if *failed == error {
@@ -119,8 +113,7 @@ impl Cache {
         };
 
         let (entries, error) = decode(&content);
-        let is_damaged = error.is_some();
-        if let Some(error) = error {
+        if let Some(error) = &error {
             warn!(%path, reason = %error, entries = entries.len(), "cache file partly unreadable");
         }
 
@@ -130,7 +123,7 @@ impl Cache {
         }
 
         // Entries that are appended after an invalid one could not be read.
-        if is_damaged {
+        if error.is_some() {
             self.save(now_ms, true);
         }
     }
@@ -141,11 +134,7 @@ impl Cache {
         }
         let entry = self.get_or_insert(&saved.key, now_ms);
         entry.touch(saved.read_ms.min(now_ms));
-        self.change(&entry, || {
-            let before = entry.size();
-            entry.restore(&saved, now_ms);
-            entry.size() as isize - before as isize
-        });
+        self.change(&entry, || entry.restore(&saved, now_ms));
     }
 
     /// Writes the file if something has changed. Blocks.
@@ -189,15 +178,12 @@ impl Cache {
             return None;
         }
         let cached = table.values().filter_map(|entry| {
-            let confirmed_ms = entry.confirmed_ms(now_ms);
-            let read_ms = entry.last_used_ms();
             let key = restored::for_file(&entry.key);
-            let is_token_known = entry.is_token_known();
-            let saved = SavedEntry::new(key, &*entry.answer()?, confirmed_ms, read_ms);
-            Some(SavedEntry { is_token_known, ..saved })
+            let confirmed_ms = entry.confirmed_ms(now_ms);
+            let saved = SavedEntry::new(key, &*entry.answer()?, confirmed_ms, entry.last_used_ms());
+            Some(SavedEntry { is_token_known: entry.is_token_known(), ..saved })
         });
-        let unused = self.0.restored.all();
-        Some(encode(cached.chain(unused.iter().map(|saved| SavedEntry::clone(saved)))))
+        Some(encode(cached.chain(self.0.restored.all())))
     }
 }
 
@@ -220,14 +206,15 @@ fn decode(file: &[u8]) -> (Vec<SavedEntry>, Option<CacheFileError>) {
     };
     let mut entries = Vec::new();
     while !rest.is_empty() {
-        let Some(record) = split_record(rest) else {
+        let Some((checksum, record)) = split_record(rest) else {
             return (entries, Some(CacheFileError::Truncated(rest.len())));
         };
-        match decode_record(record) {
-            Some(entry) => entries.push(entry),
-            None => return (entries, Some(CacheFileError::Damaged(rest.len()))),
-        }
-        rest = &rest[FRAME_LEN + record.1.len()..];
+        let is_intact = crc32fast::hash(record) == checksum;
+        let Some(Ok(entry)) = is_intact.then(|| msgpack::decode(record)) else {
+            return (entries, Some(CacheFileError::Damaged(rest.len())));
+        };
+        entries.push(entry);
+        rest = &rest[FRAME_LEN + record.len()..];
     }
     (entries, None)
 }
@@ -238,13 +225,6 @@ fn split_record(rest: &[u8]) -> Option<(u32, &[u8])> {
     let (checksum, rest) = rest.split_first_chunk()?;
     let len = usize::try_from(u32::from_le_bytes(*len)).ok()?;
     Some((u32::from_le_bytes(*checksum), rest.get(..len)?))
-}
-
-fn decode_record((checksum, record): (u32, &[u8])) -> Option<SavedEntry> {
-    if crc32fast::hash(record) != checksum {
-        return None;
-    }
-    msgpack::decode(record).ok()
 }
 
 #[cfg(test)]

@@ -35,8 +35,8 @@ impl RestoredAnswers {
     }
 
     /// Returns the answers that were not requested again yet.
-    pub(super) fn all(&self) -> Vec<Arc<SavedEntry>> {
-        self.0.load().values().cloned().collect()
+    pub(super) fn all(&self) -> Vec<SavedEntry> {
+        self.0.load().values().map(|saved| SavedEntry::clone(saved)).collect()
     }
 
     /// Removes answers that were last used before this time.

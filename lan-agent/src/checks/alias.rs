@@ -77,7 +77,7 @@ impl AliasCheck {
             let checks = local.read(|state| {
                 state.service(&self.service)?;
                 let checks = state.checks_for(&self.service);
-                Some(checks.map(|entry| Arc::new(entry.check.clone())).collect::<Vec<_>>())
+                Some(checks.map(|entry| entry.check.clone()).collect::<Vec<_>>())
             });
             self.send_result(&results, self.evaluate(checks.as_deref())).await;
 
@@ -138,11 +138,11 @@ impl AliasCheck {
         let blocking = (index > 0).then_some(Blocking { index, wait: BLOCKING_WAIT });
         let lookup = CatalogLookup::records(LookupSubject::NodeChecks(self.node.clone()));
         let answer = catalog.look_up(lookup, &self.token, blocking).await?;
-        let checks: Vec<Arc<HealthCheck>> = answer.records()?.unwrap_or_default();
-        let of_service = |check: &Arc<HealthCheck>| check.service_id == self.service;
+        let mut checks: Vec<HealthCheck> = answer.records()?.unwrap_or_default();
+        let of_service = |check: &HealthCheck| check.service_id == self.service;
         let exists = checks.iter().any(of_service) || self.target_exists(catalog).await?;
-        let checks = exists.then(|| self.relevant_checks(checks));
-        Ok((self.evaluate(checks.as_deref()), answer.meta.index))
+        checks.retain(|check| check.service_id.is_empty() || of_service(check));
+        Ok((self.evaluate(exists.then_some(&checks)), answer.meta.index))
     }
 
     /// Returns whether the node and the service exist, for targets without checks.
@@ -156,14 +156,8 @@ impl AliasCheck {
         }))
     }
 
-    /// Keeps the checks of the node and of the service.
-    fn relevant_checks(&self, mut checks: Vec<Arc<HealthCheck>>) -> Vec<Arc<HealthCheck>> {
-        checks.retain(|check| check.service_id.is_empty() || check.service_id == self.service);
-        checks
-    }
-
     /// Combines the checks to one result. `None`: the target does not exist.
-    fn evaluate(&self, checks: Option<&[Arc<HealthCheck>]>) -> CheckResult {
+    fn evaluate(&self, checks: Option<&[HealthCheck]>) -> CheckResult {
         let Some(checks) = checks else { return CheckResult::critical(self.not_found_message()) };
         // Ignore the alias check itself.
         let others = checks.iter().filter(|check| check.id != self.check);

@@ -143,7 +143,8 @@ impl CheckDriver {
     /// Runs all checks until `stop` is cancelled.
     pub(super) async fn run(mut self, commands: Arc<PendingCommands>, stop: CancellationToken) {
         loop {
-            for (check, command) in commands.take() {
+            let pending = std::mem::take(&mut *commands.pending.lock());
+            for (check, command) in pending {
                 self.handle_command(check, command);
             }
             self.process_pending();
@@ -183,7 +184,7 @@ impl CheckDriver {
             }
             let slots = self.slots(kind);
             if let Some(waiting) = slots.waiting_to_report(now) {
-                let limit = slots.limit();
+                let limit = slots.limit;
                 api::limits::exceeded("checks");
                 warn!(
                     ?kind,
@@ -236,7 +237,7 @@ impl CheckDriver {
         let first = if has_result {
             schedule.first_with_old_result(Instant::now(), &mut self.random)
         } else {
-            schedule.first()
+            schedule.first
         };
         ScheduledCheck {
             schedule,
@@ -249,22 +250,19 @@ impl CheckDriver {
     }
 
     fn stop(&mut self, check: &Text) {
-        let Some(entry) = self.checks.remove(check) else { return };
-        match entry.mode {
-            CheckMode::Scheduled(ScheduledCheck { stage: RunStage::Due(appointment), .. }) => {
-                self.timers.cancel(appointment);
-            }
-            CheckMode::Scheduled(ScheduledCheck { stage: RunStage::Waiting, kind, .. }) => {
-                self.slots(kind).remove(check)
-            }
-            CheckMode::Scheduled(ScheduledCheck { stage: RunStage::Running(task), .. }) => {
+        // Dropping the handle of an alias check ends its task.
+        let mode = self.checks.remove(check).map(|entry| entry.mode);
+        let Some(CheckMode::Scheduled(scheduled)) = mode else { return };
+
+        match scheduled.stage {
+            RunStage::Due(timer) => drop(self.timers.cancel(timer)),
+            RunStage::Waiting => self.slots(scheduled.kind).remove(check),
+            RunStage::Running(task) => {
                 task.abort();
                 if let Some(job) = self.running.get_mut(&task.id()) {
                     job.check = None;
                 }
             }
-            // Dropping the handle ends the task.
-            CheckMode::Alias(_) => {}
         }
     }
 
@@ -299,10 +297,7 @@ impl CheckDriver {
 
     /// Processes the result of a run and schedules the next one.
     fn finish_run(&mut self, joined: Result<(Id, FinishedRun), JoinError>) {
-        let id = match &joined {
-            Ok((id, _)) => *id,
-            Err(error) => error.id(),
-        };
+        let id = joined.as_ref().map_or_else(JoinError::id, |(id, _)| *id);
         let Some(CheckRun { check, kind, started }) = self.running.remove(&id) else { return };
         self.slots(kind).release();
 

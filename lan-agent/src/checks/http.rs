@@ -59,10 +59,9 @@ pub(super) async fn check(
     output_len_max: usize,
 ) -> CheckResult {
     let deadline = Instant::now() + timeout;
-    let method = if http.method.is_empty() { "GET" } else { &http.method };
-    let request = format!("HTTP {method} {}", without_password(&http.url));
+    let request = format!("HTTP {} {}", method_name(http), without_password(&http.url));
 
-    match timeout_at(deadline, send_following_redirects(http, method, tools)).await {
+    match timeout_at(deadline, send_following_redirects(http, tools)).await {
         Ok(Ok(mut reply)) => {
             let mut output = OutputTail::new(output_len_max);
             // The status is known: errors in the body do not matter.
@@ -84,6 +83,10 @@ pub(super) async fn check(
             duration::format(timeout)
         )),
     }
+}
+
+fn method_name(http: &HttpProbe) -> &str {
+    if http.method.is_empty() { "GET" } else { &http.method }
 }
 
 fn health_from_status(status: StatusCode) -> CheckStatus {
@@ -113,10 +116,9 @@ async fn read_body(reply: &mut HttpReply, output: &mut OutputTail) {
 /// Sends the request and follows redirects. The caller enforces the deadline.
 pub(super) async fn send_following_redirects(
     http: &HttpProbe,
-    method: &str,
     tools: &ProbeContext,
 ) -> Result<HttpReply, String> {
-    let mut request = PreparedRequest::new(http, method)?;
+    let mut request = PreparedRequest::new(http)?;
     for _ in 0..=REDIRECTS_MAX {
         let reply = request.send(&http.tls, tools).await?;
         match redirect_location(&reply).filter(|_| !http.disable_redirects) {
@@ -135,8 +137,9 @@ fn redirect_location(reply: &HttpReply) -> Option<String> {
 }
 
 impl PreparedRequest {
-    fn new(http: &HttpProbe, method: &str) -> Result<Self, String> {
+    fn new(http: &HttpProbe) -> Result<Self, String> {
         let url = Url::parse(&http.url)?;
+        let method = method_name(http);
         let method = Method::from_bytes(method.as_bytes())
             .map_err(|_| format!("invalid HTTP method {method:?}"))?;
 

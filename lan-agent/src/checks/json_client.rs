@@ -1,4 +1,4 @@
-//! Exchanges JSON documents with other systems, such as identity providers. Uses the client of HTTP
+//! Exchanges JSON documents with other systems, such as identity providers and watch handlers. Uses the client of HTTP
 //! checks.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -7,6 +7,7 @@ use api::{acl::Secret, definition::HttpProbe};
 use certs::store::WallClock;
 use client::{exchange::ExchangeError, forward_proxy::ForwardProxies};
 use hyper::{HeaderMap, header::RETRY_AFTER};
+use primitives::duration;
 use serde_json::Value;
 use time::{OffsetDateTime, format_description::well_known::Rfc2822};
 use tokio::time::{Instant, timeout_at};
@@ -47,7 +48,7 @@ impl JsonClient {
         let credentials =
             CheckCredentials { authority_text: authorities.to_owned(), ..Default::default() };
         let context =
-            ProbeContext::new(credentials, DockerHost::parse(""), proxies, Default::default());
+            ProbeContext::new(credentials, DockerHost::default(), proxies, Default::default());
         Self { context, headers: BTreeMap::new() }
     }
 
@@ -66,8 +67,7 @@ impl JsonClient {
         );
 
         let exchange = async {
-            let mut reply =
-                http::send_following_redirects(&http, &http.method, &self.context).await?;
+            let mut reply = http::send_following_redirects(&http, &self.context).await?;
             let len_max = request.response_len_max;
             let body = reply.read(len_max).await.map_err(|error| match error {
                 ExchangeError::TooLong => format!("the response has more than {len_max} bytes"),
@@ -79,11 +79,8 @@ impl JsonClient {
                 Ok(document) => document,
                 Err(_) if body.is_empty() || !status.is_success() => Value::Null,
                 Err(error) => {
-                    return Err(format!(
-                        "the response is not JSON (line {}, column {})",
-                        error.line(),
-                        error.column()
-                    ));
+                    let place = format!("line {}, column {}", error.line(), error.column());
+                    return Err(format!("the response is not JSON ({place})"));
                 }
             };
             let retry_after = retry_after(&reply.head.headers, WallClock::System.now());
@@ -92,6 +89,18 @@ impl JsonClient {
 
         let result = timeout_at(request.deadline, exchange).await;
         result.unwrap_or_else(|_| Err("no complete response in time".to_owned()))
+    }
+
+    /// Sends a request as it is; status 2xx is success. An error does not contain the URL or the body of the response.
+    pub(crate) async fn deliver(
+        &self,
+        request: &HttpProbe,
+        timeout: Duration,
+    ) -> Result<(), String> {
+        let sending = http::send_following_redirects(request, &self.context);
+        let timed_out = |_| format!("no response within {}", duration::format(timeout));
+        let status = tokio::time::timeout(timeout, sending).await.map_err(timed_out)??.head.status;
+        if status.is_success() { Ok(()) } else { Err(format!("the response has status {status}")) }
     }
 }
 

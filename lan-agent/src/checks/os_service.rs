@@ -27,7 +27,7 @@ pub(super) async fn check(name: &str, program: &mut CheckProgram) -> CheckResult
             result_from_state(name, status, output.text().trim())
         }
         Ok(ProgramRun { end: ProgramEnd::TimedOut | ProgramEnd::OutputTooLong, .. }) => {
-            let timeout = duration::format(program.timeout());
+            let timeout = duration::format(program.timeout);
             CheckResult::critical(format!(
                 "no response from systemd about {name:?} within {timeout}"
             ))

@@ -1,6 +1,6 @@
 //! Runs the probe of a check. Errors become results.
 
-use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use api::{
     catalog::Text,
@@ -11,6 +11,7 @@ use client::{
     exchange::IoStream,
     forward_proxy::{Destination, ForwardProxies, RoutedStream, Traffic},
 };
+use futures::future::BoxFuture;
 use primitives::duration;
 use tokio::{net::TcpStream, time::timeout};
 
@@ -45,7 +46,7 @@ pub(super) struct ProbeContext {
 /// A probe that can run repeatedly, one run at a time.
 pub(super) trait ProbeRunner: Send {
     /// Runs the probe once. Dropping the future stops the run.
-    fn run_once(&mut self) -> Pin<Box<dyn Future<Output = CheckResult> + Send + '_>>;
+    fn run_once(&mut self) -> BoxFuture<'_, CheckResult>;
 }
 
 /// What has to be done for a check.
@@ -66,7 +67,7 @@ pub(super) enum PreparedCheck {
 struct ConfiguredProbe {
     kind: ProbeKind,
     context: Arc<ProbeContext>,
-    timeout: Duration,
+    time_limit: Duration,
     output_len_max: usize,
 }
 
@@ -173,23 +174,18 @@ pub(super) fn prepare(
     };
 
     let context = context.clone();
-    PreparedCheck::Probe(Box::new(ConfiguredProbe {
-        kind,
-        context,
-        timeout: time_limit,
-        output_len_max,
-    }))
+    PreparedCheck::Probe(Box::new(ConfiguredProbe { kind, context, time_limit, output_len_max }))
 }
 
 impl ProbeRunner for ConfiguredProbe {
-    fn run_once(&mut self) -> Pin<Box<dyn Future<Output = CheckResult> + Send + '_>> {
+    fn run_once(&mut self) -> BoxFuture<'_, CheckResult> {
         Box::pin(self.run())
     }
 }
 
 impl ConfiguredProbe {
     async fn run(&mut self) -> CheckResult {
-        let time_limit = self.timeout;
+        let time_limit = self.time_limit;
         let context = &*self.context;
         match &mut self.kind {
             ProbeKind::Script(program) => script::check(program).await,
@@ -203,8 +199,7 @@ impl ConfiguredProbe {
                 with_timeout(time_limit, &tcp.target, tcp::check(tcp, context)).await
             }
             ProbeKind::Grpc(grpc) => {
-                let result = grpc::check(grpc, context);
-                with_timeout(time_limit, &grpc.target, result).await
+                with_timeout(time_limit, &grpc.target, grpc::check(grpc, context)).await
             }
             ProbeKind::H2Ping(ping) => {
                 with_timeout(time_limit, &ping.target, h2ping::check(ping, context)).await
@@ -224,9 +219,7 @@ async fn with_timeout(
     result: impl Future<Output = CheckResult>,
 ) -> CheckResult {
     timeout(time_limit, result).await.unwrap_or_else(|_| {
-        CheckResult::critical(format!(
-            "no response from {target} within {}",
-            duration::format(time_limit)
-        ))
+        let time_limit = duration::format(time_limit);
+        CheckResult::critical(format!("no response from {target} within {time_limit}"))
     })
 }

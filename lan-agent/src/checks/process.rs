@@ -59,7 +59,7 @@ const DESCENDANTS_MAX: usize = 4096;
 /// A program with its arguments and limits.
 pub(super) struct CheckProgram {
     args: Vec<Text>,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     output_len_max: usize,
     previous: PreviousRun,
 }
@@ -113,10 +113,6 @@ impl CheckProgram {
         Self { args, timeout, output_len_max, previous: PreviousRun::Ended }
     }
 
-    pub(super) fn timeout(&self) -> Duration {
-        self.timeout
-    }
-
     /// Runs the program. Dropping the future kills it.
     pub(super) async fn run(&mut self) -> Result<ProgramRun, RunError> {
         let (program, args) = self.args.split_first().ok_or(RunError::NoProgram)?;
@@ -153,10 +149,8 @@ impl CheckProgram {
         let (mut tree, mut pipe) = started.map_err(|source| RunError::Start { program, source })?;
 
         let mut output = OutputTail::new(self.output_len_max);
-        let end = match timeout_at(deadline, tree.wait_and_read(&mut pipe, &mut output)).await {
-            Ok(end) => end,
-            Err(_) => ProgramEnd::TimedOut,
-        };
+        let ended = timeout_at(deadline, tree.wait_and_read(&mut pipe, &mut output)).await;
+        let end = ended.unwrap_or(ProgramEnd::TimedOut);
         if let ProgramEnd::TimedOut | ProgramEnd::OutputTooLong = end {
             tree.kill();
             if timeout(KILL_TIMEOUT, tree.leader.wait()).await.is_err() {

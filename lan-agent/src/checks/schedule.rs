@@ -21,7 +21,7 @@ const RECHECK_SPREAD: Duration = Duration::from_secs(1);
 /// The times at which one check is due.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CheckSchedule {
-    first: Instant,
+    pub(super) first: Instant,
     interval: Duration,
 }
 
@@ -36,10 +36,6 @@ impl CheckSchedule {
     /// rely on that result, so it must not wait for a long interval. The later runs keep their times.
     pub(super) fn first_with_old_result(&self, now: Instant, random: &mut impl Rng) -> Instant {
         self.first.min(now + RECHECK_SPREAD.mul_f64(random.random::<f64>()))
-    }
-
-    pub(super) fn first(&self) -> Instant {
-        self.first
     }
 
     /// Returns the first run after a moment.
@@ -113,7 +109,7 @@ mod tests {
         let now = Instant::now();
         let mut due = [0; 10];
         for _ in 0..5_000 {
-            let delay = CheckSchedule::new(TEN, now, &mut random).first() - now;
+            let delay = CheckSchedule::new(TEN, now, &mut random).first - now;
             due[usize::try_from(delay.as_secs()).unwrap()] += 1;
         }
         assert!(due.iter().all(|due| (400..600).contains(due)), "{due:?}");
@@ -124,7 +120,7 @@ mod tests {
         let now = Instant::now();
         let firsts = |seed| {
             let mut random = SmallRng::seed_from_u64(seed);
-            [(); 9].map(|()| CheckSchedule::new(TEN, now, &mut random).first())
+            [(); 9].map(|()| CheckSchedule::new(TEN, now, &mut random).first)
         };
         assert_eq!(firsts(1), firsts(1));
         assert_ne!(firsts(1), firsts(2));
@@ -147,14 +143,14 @@ mod tests {
     fn interval_is_at_least_one_second() {
         let mut random = SmallRng::seed_from_u64(7);
         let schedule = CheckSchedule::new(Duration::ZERO, Instant::now(), &mut random);
-        assert_eq!(schedule.next_after(schedule.first()) - schedule.first(), INTERVAL_MIN);
+        assert_eq!(schedule.next_after(schedule.first) - schedule.first, INTERVAL_MIN);
     }
 
     #[test]
     fn huge_interval_does_not_overflow() {
         let mut random = SmallRng::seed_from_u64(7);
         let schedule = CheckSchedule::new(Duration::MAX, Instant::now(), &mut random);
-        assert!(schedule.next_after(schedule.first()) > schedule.first());
+        assert!(schedule.next_after(schedule.first) > schedule.first);
     }
 
     #[test]

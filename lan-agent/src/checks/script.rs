@@ -22,7 +22,7 @@ pub(super) async fn check(program: &mut CheckProgram) -> CheckResult {
         ProgramEnd::Exited(status) => {
             CheckResult { health: health_from_exit_code(status.code()), output }
         }
-        ProgramEnd::TimedOut => CheckResult::critical(timeout_message(program.timeout(), output)),
+        ProgramEnd::TimedOut => CheckResult::critical(timeout_message(program.timeout, output)),
         ProgramEnd::OutputTooLong => {
             CheckResult::critical(format!("The check was killed: too much output\n\n{output}"))
         }

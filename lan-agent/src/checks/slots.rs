@@ -8,7 +8,6 @@
 use std::{collections::VecDeque, time::Duration};
 
 use api::catalog::Text;
-use host::process_limits;
 use tokio::time::Instant;
 
 /// Most programs that run simultaneously. Each one is at least one process.
@@ -40,9 +39,9 @@ pub(super) enum RunPace {
     Slow,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RunSlots {
-    limit: usize,
+    pub(super) limit: usize,
     used: usize,
     prompt: VecDeque<Text>,
     slow: VecDeque<Text>,
@@ -50,13 +49,8 @@ pub(super) struct RunSlots {
 }
 
 impl RunLimits {
-    /// Returns the limits for this process.
-    pub(super) fn for_process() -> Self {
-        Self::for_open_files(process_limits::open_files())
-    }
-
     /// Returns the limits for a process with this open file limit.
-    fn for_open_files(files: usize) -> Self {
+    pub(super) fn for_open_files(files: usize) -> Self {
         Self {
             programs: (files / FILES_PER_PROGRAM).clamp(1, PROGRAMS_MAX),
             requests: (files / FILES_PER_REQUEST).clamp(1, REQUESTS_MAX),
@@ -66,9 +60,7 @@ impl RunLimits {
 
 impl RunSlots {
     pub(super) fn new(limit: usize) -> Self {
-        let prompt = VecDeque::new();
-        let slow = VecDeque::new();
-        Self { limit, used: 0, prompt, slow, reported: None }
+        Self { limit, ..Self::default() }
     }
 
     /// Adds a check that is due.
@@ -109,10 +101,6 @@ impl RunSlots {
             self.reported = Some(now);
             waiting
         })
-    }
-
-    pub(super) fn limit(&self) -> usize {
-        self.limit
     }
 }
 

@@ -95,39 +95,33 @@ impl ProbeTls {
 
     fn connector(&self, skip_verify: bool, offer: AlpnOffer) -> Result<HttpsConnector, TlsError> {
         let now = Instant::now();
-        let mut read = self.connectors.lock();
-        if let Some(read) = read.get(&(skip_verify, offer))
-            && now.duration_since(read.loaded_at) < CONNECTOR_AGE_MAX
+        let key = (skip_verify, offer);
+        let mut connectors = self.connectors.lock();
+        if let Some(cached) = connectors.get(&key)
+            && now.duration_since(cached.loaded_at) < CONNECTOR_AGE_MAX
         {
-            return Ok(read.connector.clone());
+            return Ok(cached.connector.clone());
         }
         let trust = self.trust(skip_verify)?;
         let connector = HttpsConnector::new(&trust, WallClock::System, offer.protocols())?;
-        read.insert(
-            (skip_verify, offer),
-            CachedConnector { connector: connector.clone(), loaded_at: now },
-        );
+        connectors.insert(key, CachedConnector { connector: connector.clone(), loaded_at: now });
         Ok(connector)
     }
 
     fn trust(&self, skip_verify: bool) -> Result<ConnectorConfig, TlsError> {
         let CheckCredentials { authorities, authority_text, client_certificate } =
-            &self.credentials;
-        let server = match (skip_verify, authorities.is_empty()) {
-            (true, _) => ServerVerification::Disabled,
-            _ if !authority_text.is_empty() => {
-                ServerVerification::AuthorityText(authority_text.clone())
-            }
-            (false, false) => ServerVerification::Authorities(authorities.clone()),
-            (false, true) => ServerVerification::Authorities(vec![
-                system_ca_file().ok_or(TlsError::NoAuthorities)?,
-            ]),
+            self.credentials.clone();
+        let verification = if skip_verify {
+            ServerVerification::Disabled
+        } else if !authority_text.is_empty() {
+            ServerVerification::AuthorityText(authority_text)
+        } else if authorities.is_empty() {
+            ServerVerification::Authorities(vec![system_ca_file().ok_or(TlsError::NoAuthorities)?])
+        } else {
+            ServerVerification::Authorities(authorities)
         };
-        Ok(ConnectorConfig {
-            verification: server,
-            client_certificate: client_certificate.clone(),
-            server_name: None,
-        })
+
+        Ok(ConnectorConfig { verification, client_certificate, server_name: None })
     }
 }
 

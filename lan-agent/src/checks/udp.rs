@@ -8,10 +8,7 @@ use futures::{FutureExt, TryFutureExt, future::select_ok};
 use primitives::duration;
 use tokio::time::timeout;
 
-use super::{
-    CheckResult,
-    connect::{CheckConnectError, CheckTarget},
-};
+use super::{CheckResult, connect::CheckTarget};
 use crate::sockets::connect_udp;
 
 /// Sends a datagram to all addresses of the host name. One response is enough.
@@ -20,26 +17,20 @@ pub(super) async fn check(
     resolver: &HostResolver,
     time_limit: Duration,
 ) -> CheckResult {
-    let sent = match timeout(time_limit, addresses(target, resolver)).await {
-        Ok(Ok(addrs)) => timeout(time_limit, send_to_any(addrs)).await.unwrap_or_else(|_| {
-            Err(format!("no response within {}", duration::format(time_limit)))
-        }),
+    let within = duration::format(time_limit);
+    let resolving = async { CheckTarget::parse(target)?.addresses(resolver).await };
+    let sent = match timeout(time_limit, resolving).await {
+        Ok(Ok(addrs)) => timeout(time_limit, send_to_any(addrs))
+            .await
+            .unwrap_or_else(|_| Err(format!("no response within {within}"))),
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => {
-            Err(format!("could not resolve the host name within {}", duration::format(time_limit)))
-        }
+        Err(_) => Err(format!("could not resolve the host name within {within}")),
     };
+
     match sent {
         Ok(()) => CheckResult::passing(format!("UDP connect {}: Success", target)),
         Err(reason) => CheckResult::critical(format!("UDP connect {}: {reason}", target)),
     }
-}
-
-async fn addresses(
-    target: &str,
-    resolver: &HostResolver,
-) -> Result<Vec<SocketAddr>, CheckConnectError> {
-    CheckTarget::parse(target)?.addresses(resolver).await
 }
 
 async fn send_to_any(addrs: Vec<SocketAddr>) -> Result<(), String> {

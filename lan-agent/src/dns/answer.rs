@@ -445,11 +445,9 @@ impl AnswerContext<'_> {
         let Some(domain) = domain.filter(|_| !names.is_empty()) else { return self.nxdomain() };
         let name = &self.query.name;
         let owners = names.iter().filter_map(|owner| owner.clone().append_domain(&domain).ok());
-        let owners = owners.map(|owner| RData::PTR(PTR(owner)));
-        self.answers_or_no_data(
-            owners.map(|data| Record::from_rdata(name.clone(), 0, data)).collect(),
-            vec![],
-        )
+        let answers =
+            owners.map(|owner| Record::from_rdata(name.clone(), 0, RData::PTR(PTR(owner))));
+        self.answers_or_no_data(answers.collect(), Vec::new())
     }
 
     fn soa(&self) -> Record {

@@ -40,8 +40,9 @@ impl DecodeCache {
         if let Some(cached) = self.0.get(&key).filter(|cached| same_bytes(&cached.body, &body)) {
             return Ok(cached.found);
         }
-        let found =
-            Arc::new(LookupRecords::read(&lookup.subject, &body)?.with_shares(&meta.served));
+        let mut records = LookupRecords::read(&lookup.subject, &body)?;
+        records.instances.has_shares = meta.served.len() > 1;
+        let found = Arc::new(records);
         self.0.insert(key, DecodedBody { body, found: found.clone() });
         Ok(found)
     }

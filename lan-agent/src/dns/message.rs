@@ -205,11 +205,8 @@ fn edns(request: &DnsRequest, reply: &DnsReply) -> Option<Edns> {
     if let Some(EdnsOption::Subnet(subnet)) = requested.option(EdnsCode::Subnet) {
         let prefix = subnet.source_prefix();
         let scope = if reply.client_specific { prefix } else { 0 };
-        edns.options_mut().insert(EdnsOption::Subnet(ClientSubnet::new(
-            subnet.addr(),
-            prefix,
-            scope,
-        )));
+        let answered = ClientSubnet::new(subnet.addr(), prefix, scope);
+        edns.options_mut().insert(EdnsOption::Subnet(answered));
     }
     Some(edns)
 }

@@ -117,10 +117,8 @@ pub(super) fn parse<'a>(
         .max_by_key(|zone| zone.name().num_labels());
     if let Some(zone) = zone {
         let own = labels.len() - zone.name().iter().len();
-        return ParsedName::InZone(
-            zone,
-            parse_in_zone(&labels[..own], kind).unwrap_or(ZoneQuestion::Invalid),
-        );
+        let question = parse_in_zone(&labels[..own], kind).unwrap_or(ZoneQuestion::Invalid);
+        return ParsedName::InZone(zone, question);
     }
 
     match parse_reverse_name(&labels) {
@@ -171,18 +169,18 @@ fn parse_in_zone(labels: &[&[u8]], kind: RecordType) -> Option<ZoneQuestion> {
     let Some(found) = found else { return datacenter(labels).map(ZoneQuestion::Parent) };
 
     let name_kind = NameKind::of(labels[found]);
-    let (before, after) = match name_kind {
-        Some(_) => (&labels[..found], &labels[found + 1..]),
+    let before = match name_kind {
+        Some(_) => &labels[..found],
         // `_web._tcp.consul`: RFC 2782 without `service`.
-        None => (&labels[..=found], &labels[found + 1..]),
+        None => &labels[..=found],
     };
     let name_kind = name_kind.unwrap_or(NameKind::Service(ServiceScope::Instances));
 
-    let (port, after) = match (&name_kind, after) {
+    let (port, after) = match (&name_kind, &labels[found + 1..]) {
         (NameKind::Service(ServiceScope::Instances), [port, word, after @ ..]) if is_port(word) => {
             (Some(*port), after)
         }
-        _ => (None, after),
+        (_, after) => (None, after),
     };
     let dc = datacenter(after)?;
     if before.is_empty() {

@@ -27,15 +27,15 @@ const TEXT_LEN_MAX: usize = 255;
 /// Values of metadata keys with this prefix become TXT records without the key.
 const VERBATIM_PREFIX: &str = "rfc1035-";
 
-/// The result of a lookup.
-#[derive(Debug)]
-pub(super) enum LookupRecords {
+/// The result of a lookup. Only the field for its subject is filled.
+#[derive(Debug, Default)]
+pub(super) struct LookupRecords {
     /// `None` if the node does not exist.
-    Node(Option<DnsNode>),
+    pub(super) node: Option<DnsNode>,
     /// The instances that are not critical.
-    Instances(ServiceInstances),
+    pub(super) instances: ServiceInstances,
     /// Nodes and services with an address.
-    AddressOwners(ReverseOwners),
+    pub(super) owners: ReverseOwners,
 }
 
 #[derive(Debug)]
@@ -108,41 +108,30 @@ pub(super) enum HostAddress {
 }
 
 impl LookupRecords {
-    /// Marks instances whose weights carry the shares of several failover targets.
-    pub(super) fn with_shares(mut self, served: &[Datacenter]) -> Self {
-        if let LookupRecords::Instances(instances) = &mut self {
-            instances.has_shares = served.len() > 1;
-        }
-        self
-    }
-
     /// Decodes the body of a response.
     pub(super) fn read(subject: &LookupSubject, body: &[u8]) -> Result<Self, RpcError> {
+        let mut found = Self::default();
         match subject {
             LookupSubject::Health { .. } => {
-                let rows: Vec<catalog::InstanceWithChecks> = decode(body)?;
-                Ok(LookupRecords::Instances(ServiceInstances::new(&rows)))
+                found.instances = ServiceInstances::new(&decode::<Vec<_>>(body)?)
             }
-            LookupSubject::Query(_) if body.is_empty() => {
-                Ok(LookupRecords::Instances(ServiceInstances::default()))
-            }
+            LookupSubject::Query(_) if body.is_empty() => {}
             LookupSubject::Query(_) => {
                 let PreparedQueryResult { service, ttl, sorted, instances } = decode(body)?;
                 let prepared_query = Some((service, ttl));
-                Ok(LookupRecords::Instances(ServiceInstances {
+                found.instances = ServiceInstances {
                     prepared_query,
                     sorted,
                     ..ServiceInstances::new(&instances)
-                }))
+                };
             }
-            LookupSubject::Address(_) => {
-                Ok(LookupRecords::AddressOwners(ReverseOwners::new(&decode(body)?)))
-            }
+            LookupSubject::Address(_) => found.owners = ReverseOwners::new(&decode(body)?),
             _ => {
                 let inventory: Option<NodeServices> = decode(body)?;
-                Ok(LookupRecords::Node(inventory.map(|found| DnsNode::new(&found.node))))
+                found.node = inventory.map(|inventory| DnsNode::new(&inventory.node));
             }
         }
+        Ok(found)
     }
 }
 
@@ -323,10 +312,7 @@ pub(super) mod tests {
     /// Decodes a response with these instances.
     pub(in crate::dns) fn read(rows: &[catalog::InstanceWithChecks]) -> ServiceInstances {
         let subject = LookupSubject::Health { service: "web".into(), passing: false };
-        match LookupRecords::read(&subject, &msgpack::encode(rows).unwrap()).unwrap() {
-            LookupRecords::Instances(instances) => instances,
-            other => panic!("{other:?}"),
-        }
+        LookupRecords::read(&subject, &msgpack::encode(rows).unwrap()).unwrap().instances
     }
 
     /// Converts a node.

@@ -34,10 +34,10 @@ use super::{
     answer::{AnswerContext, DnsReply},
     message::{self, Transport},
     name::{self, ParsedName, ServiceQuestion, ServiceScope, ZoneQuestion},
-    records::{LookupRecords, ServiceInstances},
+    records::LookupRecords,
     recursor::{RecursorClient, RecursorQuestion},
     request::DnsRequest,
-    settings::DnsSettings,
+    settings::{DnsSettings, Zone},
     source::RecordSource,
 };
 use crate::{agent::Agent, limits};
@@ -52,7 +52,7 @@ pub(super) struct RequestContext<'a> {
 }
 
 pub(super) struct DnsResolver {
-    agent: Arc<Agent>,
+    pub(super) agent: Arc<Agent>,
     source: RecordSource,
     recursor: RecursorClient,
     settings: ArcSwap<DnsSettings>,
@@ -71,10 +71,6 @@ impl DnsResolver {
             next_seed: AtomicU64::new(agent.config.seed),
             agent,
         }
-    }
-
-    pub(super) fn agent(&self) -> &Arc<Agent> {
-        &self.agent
     }
 
     pub(super) fn update_settings(&self, settings: DnsSettings) {
@@ -140,36 +136,22 @@ impl DnsResolver {
 
     /// Answers a question about one name, without following CNAMEs.
     pub(super) async fn resolve_name(&self, query: &Query, cx: &RequestContext<'_>) -> DnsReply {
-        let settings = cx.settings;
-        let parsed = name::parse(&query.name, query.query_type, settings);
-        let zone = match &parsed {
-            ParsedName::InZone(zone, _) => zone,
-            ParsedName::Reverse(_) => &settings.domain,
+        let (zone, question) = match name::parse(&query.name, query.query_type, cx.settings) {
+            ParsedName::InZone(zone, question) => (zone, question),
+            ParsedName::Reverse(address) => return self.reverse_lookup(query, address, cx).await,
             ParsedName::External => return self.ask_recursors(query, cx).await,
         };
-        let dc = match &parsed {
-            ParsedName::InZone(
-                _,
-                ZoneQuestion::Node(_, dc)
-                | ZoneQuestion::Query(_, dc)
-                | ZoneQuestion::Service(ServiceQuestion { dc, .. }),
-            ) => dc.as_ref(),
-            _ => None,
-        };
 
-        let context = AnswerContext {
-            query,
-            zone,
-            dc: dc.unwrap_or(&self.agent.config.me.dc),
-            settings,
-            len_max: message::answer_len_max(cx.request, cx.transport),
-            now: u32::try_from(self.agent.now_ms() / 1000).unwrap_or(u32::MAX),
-        };
+        let mut context = self.answer_context(query, zone, cx);
+        if let ZoneQuestion::Node(_, Some(dc))
+        | ZoneQuestion::Query(_, Some(dc))
+        | ZoneQuestion::Service(ServiceQuestion { dc: Some(dc), .. }) = &question
+        {
+            context.dc = dc;
+        }
 
         // Resolvers ask for names outside of ASCII in Punycode, but the catalog may also have a name in that spelling.
-        if let ParsedName::InZone(_, question) = &parsed
-            && let Some(unicode) = question.to_unicode()
-        {
+        if let Some(unicode) = question.to_unicode() {
             let found = Box::pin(self.resolve_in_zone(&context, &unicode, cx)).await;
             let reply = found.unwrap_or_else(|error| error_reply(&context, &error));
             if reply.code != ResponseCode::NXDomain {
@@ -177,20 +159,24 @@ impl DnsResolver {
             }
         }
 
-        let found = match &parsed {
-            ParsedName::InZone(_, question) => self.resolve_in_zone(&context, question, cx).await,
-            ParsedName::Reverse(address) => self.reverse_lookup(&context, *address).await,
-            ParsedName::External => Ok(context.nxdomain()),
-        };
-        let reply = found.unwrap_or_else(|error| error_reply(&context, &error));
+        let found = self.resolve_in_zone(&context, &question, cx).await;
+        found.unwrap_or_else(|error| error_reply(&context, &error))
+    }
 
-        let has_recursors = !settings.recursors.servers.is_empty();
-        match parsed {
-            // The catalog only knows few addresses.
-            ParsedName::Reverse(_) if reply.answers.is_empty() && has_recursors => {
-                self.ask_recursors(query, cx).await
-            }
-            _ => reply,
+    /// Returns the context for a question about the local datacenter.
+    fn answer_context<'a>(
+        &'a self,
+        query: &'a Query,
+        zone: &'a Zone,
+        cx: &RequestContext<'a>,
+    ) -> AnswerContext<'a> {
+        AnswerContext {
+            query,
+            zone,
+            dc: &self.agent.config.me.dc,
+            settings: cx.settings,
+            len_max: message::answer_len_max(cx.request, cx.transport),
+            now: u32::try_from(self.agent.now_ms() / 1000).unwrap_or(u32::MAX),
         }
     }
 
@@ -207,15 +193,23 @@ impl DnsResolver {
 
     async fn reverse_lookup(
         &self,
-        context: &AnswerContext<'_>,
+        query: &Query,
         address: IpAddr,
-    ) -> Result<DnsReply, RpcError> {
+        cx: &RequestContext<'_>,
+    ) -> DnsReply {
+        let context = self.answer_context(query, &cx.settings.domain, cx);
         let subject = LookupSubject::Address(address.to_string().into());
-        let lookup = lookup(subject, Selection::default());
-        match &*self.source.lookup(None, lookup, context.settings).await? {
-            LookupRecords::AddressOwners(owners) => Ok(context.reverse(owners)),
-            LookupRecords::Node(_) | LookupRecords::Instances(_) => Ok(context.nxdomain()),
+        let found = self.source.lookup(None, CatalogLookup::records(subject), cx.settings).await;
+        let reply = match found {
+            Ok(found) => context.reverse(&found.owners),
+            Err(error) => error_reply(&context, &error),
+        };
+
+        // The catalog only knows few addresses.
+        if reply.answers.is_empty() && !cx.settings.recursors.servers.is_empty() {
+            return self.ask_recursors(query, cx).await;
         }
+        reply
     }
 
     async fn resolve_in_zone(
@@ -226,24 +220,19 @@ impl DnsResolver {
     ) -> Result<DnsReply, RpcError> {
         if matches!(context.query.query_type, RecordType::SOA | RecordType::NS) {
             let found = self.instances(context, &self.server_question(None)).await?;
-            return Ok(context.zone(instances(&found), &mut self.new_random()));
+            return Ok(context.zone(&found.instances, &mut self.new_random()));
         }
 
         match question {
             ZoneQuestion::Node(name, dc) => {
-                let lookup = lookup(LookupSubject::Node(name.clone()), Selection::default());
-                match &*self.source.lookup(dc.as_ref(), lookup, context.settings).await? {
-                    LookupRecords::Node(node) => Ok(context.node(node.as_ref())),
-                    LookupRecords::Instances(_) | LookupRecords::AddressOwners(_) => {
-                        Ok(context.nxdomain())
-                    }
-                }
+                let lookup = CatalogLookup::records(LookupSubject::Node(name.clone()));
+                let found = self.source.lookup(dc.as_ref(), lookup, context.settings).await?;
+                Ok(context.node(found.node.as_ref()))
             }
             ZoneQuestion::Service(service) => {
                 let found = self.instances(context, service).await?;
-                let name = &service.name;
                 let port = service.port.as_ref();
-                Ok(context.service(name, port, instances(&found), &mut self.new_random()))
+                Ok(context.service(&service.name, port, &found.instances, &mut self.new_random()))
             }
             ZoneQuestion::Query(name, dc) => {
                 let agent = self.agent.config.me.name.to_string().into();
@@ -252,7 +241,7 @@ impl DnsResolver {
                 let lookup = lookup(LookupSubject::Query(run), selection);
                 let found = self.source.lookup(dc.as_ref(), lookup, context.settings).await?;
                 let random = &mut self.new_random();
-                let reply = context.service(name, None, instances(&found), random);
+                let reply = context.service(name, None, &found.instances, random);
                 Ok(DnsReply { client_specific: true, ..reply })
             }
             ZoneQuestion::Virtual(name) => {
@@ -262,7 +251,7 @@ impl DnsResolver {
                     ..self.server_question(None)
                 };
                 let found = self.instances(context, &question).await?;
-                Ok(if instances(&found).all.is_empty() {
+                Ok(if found.instances.all.is_empty() {
                     context.nxdomain()
                 } else {
                     context.address(virtual_address(name))
@@ -331,21 +320,6 @@ fn virtual_address(service: &str) -> IpAddr {
 
 fn lookup(subject: LookupSubject, selection: Selection) -> CatalogLookup {
     CatalogLookup { subject, selection, format: AnswerFormat::Records }
-}
-
-fn instances(found: &LookupRecords) -> &ServiceInstances {
-    static NONE: ServiceInstances = ServiceInstances {
-        all: Vec::new(),
-        equal_weights: true,
-        unique_addresses: true,
-        sorted: false,
-        has_shares: false,
-        prepared_query: None,
-    };
-    match found {
-        LookupRecords::Instances(instances) => instances,
-        LookupRecords::Node(_) | LookupRecords::AddressOwners(_) => &NONE,
-    }
 }
 
 /// Maps an error to a response code. No other place does.

@@ -37,9 +37,9 @@ use tracing::{debug, warn};
 
 use super::{
     DnsBindError,
-    datagrams::{self, DatagramBuffer, DatagramSocket},
+    datagrams::{DatagramBuffer, DatagramPeer, DatagramSocket},
     message::Transport,
-    request::{self, IncomingMessage},
+    request::{self, DnsRequest, IncomingMessage},
     resolve::DnsResolver,
 };
 use crate::{
@@ -101,7 +101,7 @@ impl DnsSockets {
 }
 
 pub(super) async fn run(resolver: Arc<DnsResolver>, sockets: Vec<DnsSockets>) {
-    let stop = resolver.agent().stopping().clone();
+    let stop = resolver.agent.stopping().clone();
     let connections_max = limits::dns_connections();
     let metrics = DnsMetrics::resolve();
     let server = Arc::new(DnsServer {
@@ -155,7 +155,7 @@ impl DnsServer {
         self: &Arc<Self>,
         socket: &Arc<DatagramSocket>,
         bytes: &[u8],
-        from: datagrams::DatagramPeer,
+        from: DatagramPeer,
     ) {
         let mut request = match request::parse(bytes) {
             IncomingMessage::Question(request) => request,
@@ -194,7 +194,7 @@ impl DnsServer {
     /// Answers a question and updates the metrics.
     async fn answer(
         self: Arc<Self>,
-        request: Box<request::DnsRequest>,
+        request: Box<DnsRequest>,
         transport: Transport,
         from: IpAddr,
     ) -> Vec<u8> {
@@ -207,7 +207,6 @@ impl DnsServer {
 
     /// Accepts connections.
     async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
-        let tasks = TaskTracker::new();
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -227,7 +226,7 @@ impl DnsServer {
 
                     let server = self.clone();
                     let confirmation = permit.confirmation();
-                    tasks.spawn(permit.run(async move {
+                    tokio::spawn(permit.run(async move {
                         tokio::select! {
                             biased;
                             () = server.stop.cancelled() => {}
@@ -255,11 +254,9 @@ impl DnsServer {
         confirmation: Confirmation,
     ) -> io::Result<()> {
         stream.set_nodelay(true)?;
-        let (stream, mut answers) = tcp::TcpStream::from_stream_with_buffer_size(
-            AsyncIoTokioAsStd(stream),
-            from,
-            PIPELINED_MAX,
-        );
+        let stream = AsyncIoTokioAsStd(stream);
+        let (stream, mut answers) =
+            tcp::TcpStream::from_stream_with_buffer_size(stream, from, PIPELINED_MAX);
         // It sends the queued answers before it reads the next question.
         let mut questions = TimeoutStream::new(stream, IDLE_MAX);
         let mut send =
@@ -309,13 +306,9 @@ impl DnsServer {
     /// Returns a permit for a question on a connection where `waiting` others wait.
     ///
     /// Questions for recursors and other datacenters leave capacity for local names.
-    fn admit_pipelined(
-        &self,
-        request: &request::DnsRequest,
-        waiting: usize,
-    ) -> Option<SemaphorePermit<'_>> {
-        let buffer = waiting < PIPELINED_MAX / 2 || self.resolver.is_local(&request.query);
-        let permit = self.pipelined.try_acquire().ok().filter(|_| buffer);
+    fn admit_pipelined(&self, request: &DnsRequest, waiting: usize) -> Option<SemaphorePermit<'_>> {
+        let has_room = waiting < PIPELINED_MAX / 2 || self.resolver.is_local(&request.query);
+        let permit = self.pipelined.try_acquire().ok().filter(|_| has_room);
         if permit.is_none() {
             self.count_overload();
         }
@@ -323,7 +316,7 @@ impl DnsServer {
     }
 }
 
-async fn send(socket: &DatagramSocket, bytes: &[u8], to: datagrams::DatagramPeer) {
+async fn send(socket: &DatagramSocket, bytes: &[u8], to: DatagramPeer) {
     // A lost datagram is not an error: the client retries.
     if let Err(error) = socket.send(bytes, to).await {
         debug!(to = %to.addr, %error, "could not send a DNS answer");

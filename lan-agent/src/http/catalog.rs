@@ -13,7 +13,7 @@ use topology::Datacenter;
 use super::{
     context::RequestContext,
     error::RequestError,
-    go_json::read_body,
+    go_json,
     reply::{ApiReply, ApiResult, IndexHeader},
 };
 
@@ -22,7 +22,7 @@ const BODY_SETTING: &str = "The limit for registrations is not configurable.";
 
 /// `register`: registers a node, a service and checks, completely or not at all.
 pub(super) async fn register(mut cx: RequestContext) -> ApiResult {
-    let body = read_body(&mut cx, VALUE_LEN_MAX, BODY_SETTING).await?;
+    let body = go_json::value(&cx.receive_body(VALUE_LEN_MAX, BODY_SETTING).await?)?;
     let (dc, registration) =
         definition::registration_with_warnings(&body, &cx.ignored).map_err(definition_error)?;
     write(cx, dc, Operation::Write(RecordWrite::Register(registration.into()))).await
@@ -36,7 +36,7 @@ pub(super) async fn renew_lease(cx: RequestContext) -> ApiResult {
 
 /// `deregister`: removes a node, a service or a check.
 pub(super) async fn deregister(mut cx: RequestContext) -> ApiResult {
-    let body = read_body(&mut cx, VALUE_LEN_MAX, BODY_SETTING).await?;
+    let body = go_json::value(&cx.receive_body(VALUE_LEN_MAX, BODY_SETTING).await?)?;
     let (dc, what) = definition::deregistration(&body).map_err(definition_error)?;
     // With `?ServiceID` in place of the field, the request would remove the whole node.
     let (service, check) = match &what.target {

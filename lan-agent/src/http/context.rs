@@ -183,10 +183,9 @@ impl RequestContext {
         let route = self.parts.extensions.get().map_or("", MatchedPath::as_str);
         let fixed_len = route.find('{').unwrap_or(route.len());
         let end = self.parts.uri.path().get(fixed_len..).unwrap_or_default();
-        match decode_path(end) {
-            Some(text) => Ok(text.into_owned()),
-            None => Err(RequestError::bad_request("The path is not UTF-8")),
-        }
+        let text =
+            decode_path(end).ok_or_else(|| RequestError::bad_request("The path is not UTF-8"))?;
+        Ok(text.into_owned())
     }
 
     /// Returns the name at the end of the path, or an error if it is missing.
@@ -222,8 +221,7 @@ impl RequestContext {
         }
         self.ignored.guard_namespace()?;
 
-        let in_query = self.query.get("dc").filter(|dc| !dc.is_empty());
-        let named = in_body.map(Datacenter::as_str).or(in_query);
+        let named = in_body.map(Datacenter::as_str).or(self.query.non_empty("dc"));
         let dc = named.unwrap_or(self.agent.config.me.dc.as_str());
         Ok(self.ignored.guard(DATACENTER, &dc.into())?)
     }
@@ -268,9 +266,10 @@ impl RequestContext {
         self.send(self.options(), operation)
     }
 
-    /// Like `read`, but always in the local datacenter, because `dc` has a different meaning.
-    pub(super) fn read_local(&self, operation: Operation) -> impl Future<Output = AnswerResult> {
-        self.send(self.options().map(|options| RequestOptions { dc: None, ..options }), operation)
+    /// Answers like [`RequestContext::answer_read`], but always from the local datacenter, because `dc` has a different meaning.
+    pub(super) async fn answer_local(self, operation: Operation, index: IndexHeader) -> ApiResult {
+        let options = self.options().map(|options| RequestOptions { dc: None, ..options });
+        Ok(ApiReply::answer(self.send(options, operation).await?, index))
     }
 
     /// Sends an operation without blocking.
@@ -413,17 +412,17 @@ impl RequestOptions {
         headers: &HeaderMap,
         bounds: &HttpLimits,
     ) -> Result<Self, RequestError> {
-        let given = |name| query.get(name).filter(|value| !value.is_empty());
-        let wait = time(given("wait"), |_| "Invalid wait time".to_owned())?;
+        let wait = time(query.non_empty("wait"), |_| "Invalid wait time".to_owned())?;
         let invalid_stale = |text: &str| format!("Invalid max_stale value {text:?}");
-        let max_stale = time(given("max_stale"), invalid_stale)?;
+        let max_stale = time(query.non_empty("max_stale"), invalid_stale)?;
         let mut dc = None;
         let mut datacenters = None;
-        if given("datacenter").is_some_and(|long_form| Some(long_form) != given("dc")) {
+        let long_form = query.non_empty("datacenter");
+        if long_form.is_some() && long_form != query.non_empty("dc") {
             let text = "Cannot specify different datacenters in ?dc and ?datacenter";
             return Err(RequestError::bad_request(text));
         }
-        match given("dc") {
+        match query.non_empty("dc") {
             Some(names) if DatacenterSelection::is_multiple(names) => {
                 datacenters = Some(DatacenterSelection::parse(names)?);
             }
@@ -431,7 +430,7 @@ impl RequestOptions {
             None => {}
         }
         let invalid_index = || RequestError::bad_request("Invalid index");
-        let index = match given("index").map(|text| (text, parse_index_vector(text))) {
+        let index = match query.non_empty("index").map(|text| (text, parse_index_vector(text))) {
             None => 0,
             Some((number, None)) => number.parse().map_err(|_| invalid_index())?,
             // Any index above 0 enables blocking. The vector contains the actual indexes.
@@ -546,8 +545,7 @@ pub(super) fn find_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a 
 
 /// Returns the token of a request; empty if there is none.
 fn token(query: &QueryParams, headers: &HeaderMap) -> Secret {
-    let parameter = query.get("token").filter(|token| !token.is_empty());
-    parameter.map(Secret::new).or_else(|| header_token(headers)).unwrap_or_default()
+    query.non_empty("token").map(Secret::new).or_else(|| header_token(headers)).unwrap_or_default()
 }
 
 fn header_token(headers: &HeaderMap) -> Option<Secret> {

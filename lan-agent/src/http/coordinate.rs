@@ -41,8 +41,7 @@ pub(super) async fn node(cx: RequestContext) -> ApiResult {
 
 /// `datacenters`: the servers of all datacenters.
 pub(super) async fn datacenters(cx: RequestContext) -> ApiResult {
-    let answer = cx.read_local(Operation::CoordinateDatacenters).await?;
-    Ok(ApiReply::answer(answer, IndexHeader::No))
+    cx.answer_local(Operation::CoordinateDatacenters, IndexHeader::No).await
 }
 
 /// `update`: sets the coordinate of a node. Like Consul, ignores nodes that are not in the catalog.

@@ -82,12 +82,11 @@ impl From<RpcError> for RequestError {
             }
             _ => error.to_string(),
         };
-        match error {
-            RpcError::RateLimited { retry_after, .. } => {
-                Self { retry_after, ..Self::new(status, text) }
-            }
-            _ => Self::new(status, text),
-        }
+        let retry_after = match error {
+            RpcError::RateLimited { retry_after, .. } => retry_after,
+            _ => RETRY_AFTER,
+        };
+        Self { retry_after, ..Self::new(status, text) }
     }
 }
 

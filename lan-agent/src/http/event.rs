@@ -8,21 +8,19 @@ use api::{
         event::{EventError, SIZE_MAX, UserEvent},
     },
 };
-use axum::http::{HeaderName, HeaderValue, StatusCode};
+use axum::http::{HeaderValue, StatusCode};
 use bytes::Bytes;
 use uuid::Uuid;
 
 use super::{
     context::RequestContext,
     error::RequestError,
-    reply::{ApiReply, ApiResult},
+    reply::{ApiReply, ApiResult, INDEX},
 };
 use crate::{
     agent::events::EventQuery,
     pool::{LanPoolError, event_log::ReceivedEvent},
 };
-
-const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 
 /// `PUT /v1/event/fire/:name` with `?node=`, `?service=`, `?tag=` and `?dc=`. Within its datacenter,
 /// an agent does not need the servers for this, except for permissions.

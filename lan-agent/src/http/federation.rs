@@ -23,14 +23,13 @@ const DRAIN_OVER: Duration = Duration::from_secs(10 * 60);
 /// `/v1/federation/timeline`: events from all reachable datacenters, optionally only those about
 /// `dc`. Supports blocking.
 pub(super) async fn timeline(cx: RequestContext) -> ApiResult {
-    let about = cx.query.get("dc").filter(|name| !name.is_empty());
-    let about = about.map(Datacenter::new).transpose()?;
+    let about = cx.query.non_empty("dc").map(Datacenter::new).transpose()?;
     let operation = Operation::FederationTimeline {
         latest: number(&cx.query, "latest")?,
         about,
         scope: FederationScope::Federation,
     };
-    Ok(ApiReply::answer(cx.read_local(operation).await?, IndexHeader::Yes))
+    cx.answer_local(operation, IndexHeader::Yes).await
 }
 
 /// `/v1/federation/report`: the facts for `causeway status`, as a server of the local datacenter or of `dc` gathers them.
@@ -50,7 +49,7 @@ pub(super) async fn diagnose(cx: RequestContext) -> ApiResult {
 pub(super) async fn failover(cx: RequestContext) -> ApiResult {
     let query = &cx.query;
     let lost = list(query, "lose").into_iter().map(Datacenter::new).collect::<Result<_, _>>()?;
-    let service = query.get("service").filter(|name| !name.is_empty()).map(Into::into);
+    let service = query.non_empty("service").map(Into::into);
     let overload_percent = match query.get("overload") {
         None => OVERLOAD_PERCENT,
         Some(times) => percent(times).ok_or_else(|| {
@@ -67,18 +66,14 @@ pub(super) async fn failover(cx: RequestContext) -> ApiResult {
         scope: FederationScope::Federation,
         is_complete: false,
     };
-    let answer = cx.read_local(Operation::FailoverExplain(explain)).await?;
-    Ok(ApiReply::answer(answer, IndexHeader::No))
+    cx.answer_local(Operation::FailoverExplain(explain), IndexHeader::No).await
 }
 
 /// `/v1/federation/failover/errors`: the reported requests and errors of one `service` or all, in all datacenters.
 pub(super) async fn error_rates(cx: RequestContext) -> ApiResult {
-    let service = cx.query.get("service").filter(|name| !name.is_empty()).map(Into::into);
-    let operation = Operation::Signals(SignalRequest::ErrorRates {
-        service,
-        scope: FederationScope::Federation,
-    });
-    Ok(ApiReply::answer(cx.read_local(operation).await?, IndexHeader::No))
+    let service = cx.query.non_empty("service").map(Into::into);
+    let request = SignalRequest::ErrorRates { service, scope: FederationScope::Federation };
+    cx.answer_local(Operation::Signals(request), IndexHeader::No).await
 }
 
 /// Parses a factor and converts it to percent.
@@ -97,8 +92,7 @@ pub(super) async fn remove(cx: RequestContext) -> ApiResult {
         (false, true) => RemovalMode::Undo,
         (false, false) => RemovalMode::IfGone,
     };
-    let answer = cx.read_local(Operation::FederationRemove { dc, mode }).await?;
-    Ok(ApiReply::answer(answer, IndexHeader::No))
+    cx.answer_local(Operation::FederationRemove { dc, mode }, IndexHeader::No).await
 }
 
 /// `/v1/federation/promote/:datacenter`: what does not move there with a promotion.
@@ -124,16 +118,14 @@ pub(super) async fn permit_return(cx: RequestContext) -> ApiResult {
 
 /// `/v1/federation/readiness`: whether datacenter `dc` or any can be lost now. Supports blocking.
 pub(super) async fn readiness(cx: RequestContext) -> ApiResult {
-    let dc = cx.query.get("dc").filter(|name| !name.is_empty()).map(Datacenter::new).transpose()?;
+    let dc = cx.query.non_empty("dc").map(Datacenter::new).transpose()?;
     let findings = number(&cx.query, "findings")?;
-    let answer = cx.read_local(Operation::Readiness { dc, findings }).await?;
-    Ok(ApiReply::answer(answer, IndexHeader::Yes))
+    cx.answer_local(Operation::Readiness { dc, findings }, IndexHeader::Yes).await
 }
 
 /// `/v1/federation/drain`: the drains of all datacenters.
 pub(super) async fn drains(cx: RequestContext) -> ApiResult {
-    let answer = cx.read_local(Operation::DrainStatus).await?;
-    Ok(ApiReply::answer(answer, IndexHeader::No))
+    cx.answer_local(Operation::DrainStatus, IndexHeader::No).await
 }
 
 /// `/v1/federation/drain/:datacenter`: starts a drain, or changes it with `pause`, `resume` or `extend`.
@@ -160,13 +152,13 @@ pub(super) async fn drain(cx: RequestContext) -> ApiResult {
             practice,
         })
     };
-    change_drain(&cx, change).await
+    change_drain(cx, change).await
 }
 
 /// `/v1/federation/return/:datacenter`: lets the lookups of a drained datacenter return.
 pub(super) async fn return_lookups(cx: RequestContext) -> ApiResult {
     let over = cx.query.is_true("now").then_some(Duration::ZERO).or(duration(&cx.query, "over")?);
-    change_drain(&cx, DrainChange::Return { over }).await
+    change_drain(cx, DrainChange::Return { over }).await
 }
 
 /// `/v1/federation/accept/:datacenter`: accepts the `finding` of its readiness for a `reason`, or no
@@ -174,13 +166,13 @@ pub(super) async fn return_lookups(cx: RequestContext) -> ApiResult {
 pub(super) async fn accept(cx: RequestContext) -> ApiResult {
     let text = |name| cx.query.get(name).unwrap_or_default().to_owned();
     let reason = (!cx.query.is_true("undo")).then(|| text("reason"));
-    change_drain(&cx, DrainChange::Accept { finding: text("finding"), reason }).await
+    let change = DrainChange::Accept { finding: text("finding"), reason };
+    change_drain(cx, change).await
 }
 
-async fn change_drain(cx: &RequestContext, change: DrainChange) -> ApiResult {
+async fn change_drain(cx: RequestContext, change: DrainChange) -> ApiResult {
     let dc = Datacenter::new(cx.path_end()?)?;
-    let answer = cx.read_local(Operation::Drain(DrainRequest { dc, change })).await?;
-    Ok(ApiReply::answer(answer, IndexHeader::No))
+    cx.answer_local(Operation::Drain(DrainRequest { dc, change }), IndexHeader::No).await
 }
 
 fn number(query: &QueryParams, name: &str) -> Result<Option<usize>, RequestError> {
@@ -189,8 +181,7 @@ fn number(query: &QueryParams, name: &str) -> Result<Option<usize>, RequestError
 }
 
 fn duration(query: &QueryParams, name: &str) -> Result<Option<Duration>, RequestError> {
-    let text = query.get(name).filter(|text| !text.is_empty());
-    let parsed = text.map(primitives::duration::parse).transpose();
+    let parsed = query.non_empty(name).map(primitives::duration::parse).transpose();
     parsed.map_err(|error| RequestError::bad_request(format!("Invalid {name}: {error}")))
 }
 

@@ -11,7 +11,7 @@ use serde::{
 };
 use serde_json::{Deserializer, Value};
 
-use super::{context::RequestContext, error::RequestError};
+use super::error::RequestError;
 
 /// Editors on Windows write this mark at the beginning of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -26,15 +26,6 @@ pub(super) fn first_value(body: &[u8]) -> Result<&str, RequestError> {
         Err(_) if text.trim_ascii().is_empty() => Err(decode_error("EOF")),
         Err(error) => Err(decode_error(error)),
     }
-}
-
-/// Reads the body of a request. `setting` explains the limit in 413 responses.
-pub(super) async fn read_body(
-    cx: &mut RequestContext,
-    len_max: usize,
-    setting: &'static str,
-) -> Result<Value, RequestError> {
-    value(&cx.receive_body(len_max, setting).await?)
 }
 
 pub(super) fn value(body: &[u8]) -> Result<Value, RequestError> {

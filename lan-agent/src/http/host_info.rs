@@ -50,10 +50,7 @@ pub(super) fn describe(now_ms: u64) -> Value {
         "Host": host,
         "Disk": disk,
         "CollectionTime": now_ms.saturating_mul(1_000_000),
-        "Errors": match reader.errors {
-            none if none.is_empty() => Value::Null,
-            errors => Value::from(errors),
-        },
+        "Errors": (!reader.errors.is_empty()).then_some(reader.errors),
     })
 }
 
@@ -104,10 +101,7 @@ fn host_id() -> String {
 
 /// Formats 32 hexadecimal digits as a UUID.
 fn with_dashes(id: &str) -> String {
-    match uuid::Uuid::try_parse(id) {
-        Ok(id) => id.to_string(),
-        Err(_) => id.to_owned(),
-    }
+    uuid::Uuid::try_parse(id).map_or_else(|_| id.to_owned(), |id| id.to_string())
 }
 
 fn disk(reader: &mut HostFiles) -> Value {

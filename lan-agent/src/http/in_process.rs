@@ -25,10 +25,8 @@ pub fn connect(agent: Arc<Agent>) -> AgentConnection {
         Box::pin(async move {
             let Ok(response) = response.await;
             let (head, body) = response.into_parts();
-            Ok(Response::from_parts(
-                head,
-                body.collect().await.map_err(io::Error::other)?.to_bytes(),
-            ))
+            let body = body.collect().await.map_err(io::Error::other)?;
+            Ok(Response::from_parts(head, body.to_bytes()))
         })
     }))
 }

@@ -4,7 +4,7 @@
 
 use answers::access::IntentionCheck;
 use api::{
-    acl::{Access, Permission, Resource},
+    acl::Access,
     catalog::Text,
     intention::{self, DEFAULT_POLICY_HEADER, Intention, permission::HttpRequest},
     intention_change::{IntentionChange, IntentionKey, service_name},
@@ -28,7 +28,7 @@ use super::{
     lookup::{CachePolicy, cached_reply},
     reply::{ApiReply, ApiResult, IndexHeader},
 };
-use crate::agent::lookup::LookupAnswer;
+use crate::agent::{lookup::LookupAnswer, registrations::service_permission};
 
 /// `GET /v1/connect/intentions`, with `?filter`.
 pub(super) async fn list(cx: RequestContext) -> ApiResult {
@@ -150,11 +150,7 @@ pub(super) async fn authorize(mut cx: RequestContext) -> ApiResult {
     let client = uri.parse::<ServiceIdentity>().map_err(|error| {
         RequestError::bad_request(format!("ClientCertURI not a valid Connect identifier: {error}"))
     })?;
-    cx.authorizer().await?.require(&Permission::exact(
-        Resource::Service,
-        Access::Write,
-        &target,
-    ))?;
+    cx.authorizer().await?.require(&service_permission(&target, Access::Write))?;
     let token = cx.agent.config.tokens.or_default(cx.client_token());
     let answer = cx.agent.read_mesh_cached(MeshRead::IntentionsTo(target.clone()), token, None);
     let intentions: Vec<Intention> = decode(&answer.await?)?;
@@ -185,7 +181,7 @@ fn names(cx: &RequestContext) -> Result<(Text, Text), RequestError> {
 fn required<'a>(cx: &'a RequestContext, name: &str) -> Result<&'a str, RequestError> {
     let missing =
         || RequestError::bad_request(format!("required query parameter '{name}' not set"));
-    cx.query.get(name).filter(|value| !value.is_empty()).ok_or_else(missing)
+    cx.query.non_empty(name).ok_or_else(missing)
 }
 
 async fn body(cx: &mut RequestContext) -> Result<Text, RequestError> {

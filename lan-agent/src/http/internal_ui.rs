@@ -2,7 +2,6 @@
 
 use answers::access::PermissionCheck;
 use api::acl::{Access, Authorizer, Name, Permission, Resource};
-use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -39,7 +38,7 @@ pub(super) async fn authorize(mut cx: RequestContext) -> ApiResult {
     cx.guard_destination(None)?;
     if requested.len() > PERMISSIONS_MAX {
         let text = format!("More than {PERMISSIONS_MAX} permissions in one request");
-        return Err(RequestError::new(StatusCode::BAD_REQUEST, text));
+        return Err(RequestError::bad_request(text));
     }
     let authorizer = cx.authorizer().await?;
     let answers: Result<Vec<_>, _> =

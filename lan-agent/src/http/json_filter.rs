@@ -115,11 +115,10 @@ impl JsonTest {
                 Ok(items.iter().any(|item| item.as_str() == Some(wanted)))
             }
             (MatchTest::Contains(key), Value::Object(fields)) => Ok(fields.contains_key(key)),
-            (MatchTest::Matches(_), Value::String(text)) => self
-                .pattern
-                .as_ref()
-                .and_then(|it| it.matches(text))
-                .ok_or(FilterError::TooExpensive),
+            (MatchTest::Matches(_), Value::String(text)) => {
+                let matches = self.pattern.as_ref().and_then(|pattern| pattern.matches(text));
+                matches.ok_or(FilterError::TooExpensive)
+            }
             (_, Value::String(_)) => Err(unsupported("it is a text")),
             (_, Value::Array(_)) => Err(unsupported("it is a list")),
             (_, Value::Object(_)) => Err(unsupported("it has fields: test one of them")),

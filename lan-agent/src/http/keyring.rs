@@ -76,8 +76,7 @@ pub(super) async fn change(
 
 /// Relaying is not necessary here, but invalid values are rejected as in Consul.
 fn check_relay_factor(cx: &RequestContext) -> Result<(), RequestError> {
-    let factor = cx.query.get("relay-factor").filter(|factor| !factor.is_empty());
-    match factor.map(|factor| factor.parse::<u8>()) {
+    match cx.query.non_empty("relay-factor").map(str::parse::<u8>) {
         None | Some(Ok(0..=RELAY_FACTOR_MAX)) => Ok(()),
         Some(_) => Err(RequestError::bad_request(format!(
             "relay-factor must be a number from 0 to {RELAY_FACTOR_MAX}"
@@ -87,14 +86,12 @@ fn check_relay_factor(cx: &RequestContext) -> Result<(), RequestError> {
 
 /// Returns the datacenters that a request is about.
 async fn selected_datacenters(cx: &RequestContext) -> Result<Vec<Datacenter>, RequestError> {
-    if is_local_only(cx)? { Ok(vec![cx.agent.config.me.dc.clone()]) } else { datacenters(cx).await }
-}
-
-fn is_local_only(cx: &RequestContext) -> Result<bool, RequestError> {
-    match cx.query.get("local-only") {
-        None | Some("") => Ok(false),
-        Some(text) => boolean::parse(text)
-            .ok_or_else(|| RequestError::bad_request("local-only must be true or false")),
+    let invalid = || RequestError::bad_request("local-only must be true or false");
+    let local_only = cx.query.non_empty("local-only").map_or(Some(false), boolean::parse);
+    if local_only.ok_or_else(invalid)? {
+        Ok(vec![cx.agent.config.me.dc.clone()])
+    } else {
+        datacenters(cx).await
     }
 }
 

@@ -27,17 +27,17 @@ pub(super) async fn get(cx: RequestContext) -> ApiResult {
     }
     let key = cx.path_end()?;
     let query = &cx.query;
-    let operation = if query.has("keys") {
+    let read = if query.has("keys") {
         let separator = query.get("separator").unwrap_or_default().to_owned();
-        Operation::Read(RecordRead::KvKeys { prefix: key, separator })
+        RecordRead::KvKeys { prefix: key, separator }
     } else if query.has("recurse") {
-        Operation::Read(RecordRead::KvList { prefix: key })
+        RecordRead::KvList { prefix: key }
     } else {
-        Operation::Read(RecordRead::KvGet { key: require_key(key)?, raw: query.has("raw") })
+        RecordRead::KvGet { key: require_key(key)?, raw: query.has("raw") }
     };
-    let raw = matches!(operation, Operation::Read(RecordRead::KvGet { raw: true, .. }));
-    let lists_all_keys = matches!(&operation, Operation::Read(RecordRead::KvKeys { prefix, .. }) if prefix.is_empty());
-    let mut answer = cx.read(operation).await?;
+    let raw = matches!(read, RecordRead::KvGet { raw: true, .. });
+    let lists_all_keys = matches!(&read, RecordRead::KvKeys { prefix, .. } if prefix.is_empty());
+    let mut answer = cx.read(Operation::Read(read)).await?;
     if lists_all_keys && answer.outcome == AnswerOutcome::Absent {
         // As in Consul, only prefixes can be missing.
         (answer.outcome, answer.body) = (AnswerOutcome::Found, "[]".into());
@@ -61,13 +61,11 @@ pub(super) async fn put(mut cx: RequestContext) -> ApiResult {
     let cas = query.number("cas")?;
     let value =
         cx.receive_body(cx.bounds.value_len_max, "It is set by limits.kv_max_value_size.").await?;
-    let operation = match lock {
-        Some((verb, session)) => {
-            Operation::Write(RecordWrite::KvLock(KvLock { verb, key, session, value, flags }))
-        }
-        None => Operation::Write(RecordWrite::KvPut { key, value, flags, cas }),
+    let write = match lock {
+        Some((verb, session)) => RecordWrite::KvLock(KvLock { verb, key, session, value, flags }),
+        None => RecordWrite::KvPut { key, value, flags, cas },
     };
-    cx.answer_call(operation).await
+    cx.answer_call(Operation::Write(write)).await
 }
 
 /// `DELETE`: deletes a key, with `?cas` only if its index matches, or a tree with `?recurse`.
@@ -82,15 +80,12 @@ pub(super) async fn delete(mut cx: RequestContext) -> ApiResult {
     let query = &cx.query;
     check_exclusive(query, &["recurse", "cas"])?;
     guard_lock(&cx, None)?;
-    let operation = if query.has("recurse") {
-        Operation::Write(RecordWrite::KvDeleteTree { prefix: key })
+    let write = if query.has("recurse") {
+        RecordWrite::KvDeleteTree { prefix: key }
     } else {
-        Operation::Write(RecordWrite::KvDelete {
-            key: require_key(key)?,
-            cas: query.number("cas")?,
-        })
+        RecordWrite::KvDelete { key: require_key(key)?, cas: query.number("cas")? }
     };
-    cx.answer_call(operation).await
+    cx.answer_call(Operation::Write(write)).await
 }
 
 /// Fails if a parameter or the body selects other keys than the path, which alone decides what is deleted.

@@ -58,7 +58,6 @@ pub enum BoundAddress {
 #[error("cannot listen on {address}")]
 pub struct HttpBindError {
     pub address: BoundAddress,
-    #[source]
     pub source: io::Error,
 }
 
@@ -128,7 +127,7 @@ fn bind_unix(socket: &SocketFileConfig) -> io::Result<(UnixListener, SocketFile)
     remove_stale_socket(&socket.path)?;
     let unix = UnixSocket::new_stream()?;
     unix.bind(&socket.path)?;
-    let file = SocketFile::new(&socket.path)?;
+    let file = SocketFile { path: socket.path.as_path().into(), id: identity(&socket.path)? };
     if let Some(mode) = socket.mode {
         fs::set_permissions(&socket.path, Permissions::from_mode(mode))?;
     }
@@ -165,12 +164,6 @@ pub struct SocketFile {
     path: Arc<Path>,
     /// Device and inode, to detect that another process has replaced the file.
     id: (u64, u64),
-}
-
-impl SocketFile {
-    fn new(path: &Path) -> io::Result<Self> {
-        Ok(Self { path: path.into(), id: identity(path)? })
-    }
 }
 
 fn identity(path: &Path) -> io::Result<(u64, u64)> {

@@ -90,12 +90,12 @@ pub(super) async fn service_health(cx: RequestContext, connect: bool) -> ApiResu
     let selection = selection(&cx);
     let no_failover = cx.query.has("no-failover");
     let target = TargetSelection {
-        subset: cx.query.get("subset").filter(|name| !name.is_empty()).map(Text::from),
+        subset: cx.query.non_empty("subset").map(Text::from),
         dc: datacenter(&cx, "prefer-dc")?,
         standby: cx.query.has("standby"),
         gateway: gateway_mode(&cx)?,
     };
-    let names_dc = cx.query.get("dc").is_some_and(|dc| !dc.is_empty());
+    let names_dc = cx.query.non_empty("dc").is_some();
     if target != TargetSelection::default() && (no_failover || names_dc) {
         let text = "?subset, ?prefer-dc, ?standby and ?mesh-gateway are not possible with ?dc or ?no-failover";
         return Err(RequestError::bad_request(text));
@@ -150,7 +150,7 @@ async fn answer_selected(
     cache: CachePolicy,
 ) -> ApiResult {
     let lookup = CatalogLookup { subject, selection, format: AnswerFormat::Json };
-    let is_of_peer = cx.query.get("peer").is_some_and(|peer| !peer.is_empty());
+    let is_of_peer = cx.query.non_empty("peer").is_some();
     let mut lookup = if is_of_peer { without_results(lookup) } else { lookup };
     if cx.agent.rpc_client.server().is_none() {
         // Client agents reject invalid filters before sending the request. Servers compile the
@@ -233,10 +233,8 @@ pub(super) async fn filter(
     cx: &RequestContext,
     schema: FilterSchema,
 ) -> Result<Filter, RequestError> {
-    Ok(cx
-        .compile_filter(move |text| Filter::compile(text, schema))
-        .await?
-        .map_err(RpcError::from)?)
+    let compiled = cx.compile_filter(move |text| Filter::compile(text, schema)).await?;
+    Ok(compiled.map_err(RpcError::from)?)
 }
 
 /// Reads a parameter that names a datacenter.
@@ -244,7 +242,7 @@ pub(super) fn datacenter(
     cx: &RequestContext,
     name: &str,
 ) -> Result<Option<Datacenter>, RequestError> {
-    let dc = cx.query.get(name).filter(|dc| !dc.is_empty()).map(Datacenter::new).transpose();
+    let dc = cx.query.non_empty(name).map(Datacenter::new).transpose();
     dc.map_err(|error| RequestError::bad_request(format!("Invalid value for ?{name}: {error}")))
 }
 

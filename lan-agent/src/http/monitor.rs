@@ -20,7 +20,7 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// `/v1/agent/monitor`: streams the log at the requested level until the client disconnects or the agent stops.
 pub(super) async fn monitor(cx: RequestContext) -> ApiResult {
-    let name = cx.query.get("loglevel").filter(|name| !name.is_empty()).unwrap_or("INFO");
+    let name = cx.query.non_empty("loglevel").unwrap_or("INFO");
     let Some(level) = log::parse_level(name) else {
         return Err(RequestError::bad_request(format!("Bad request: Unknown log level: {name}")));
     };
@@ -36,8 +36,7 @@ pub(super) async fn monitor(cx: RequestContext) -> ApiResult {
         };
         Some((Ok::<Bytes, Infallible>(text), lines))
     });
-    let stopping = cx.agent.stopping().clone();
-    let texts = texts.take_until(async move { stopping.cancelled().await });
+    let texts = texts.take_until(cx.agent.stopping().clone().cancelled_owned());
     Ok(ApiReply::stream(Body::from_stream(texts)))
 }
 
@@ -57,14 +56,13 @@ fn lost_lines_notice(lost: u64, json: bool) -> Bytes {
 pub(super) async fn metrics(cx: RequestContext) -> ApiResult {
     let mut ticks = interval(METRICS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let stopping = cx.agent.stopping().clone();
+    let stopping = cx.agent.stopping().clone().cancelled_owned();
     let lines = stream::unfold((cx.agent, ticks), |(agent, mut ticks)| async move {
         ticks.tick().await;
         let line = format!("{}\n", agent.process.registry.json(agent.now_ms()));
         Some((Ok::<_, Infallible>(Bytes::from(line)), (agent, ticks)))
     });
-    let lines = lines.take_until(async move { stopping.cancelled().await });
-    Ok(ApiReply::stream(Body::from_stream(lines)))
+    Ok(ApiReply::stream(Body::from_stream(lines.take_until(stopping))))
 }
 
 #[cfg(test)]

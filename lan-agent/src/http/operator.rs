@@ -24,7 +24,7 @@ const AUTOPILOT_LEN_MAX: usize = 16 * 1024;
 
 /// `PUT /v1/operator/raft/transfer-leader` with `?id=`.
 pub(super) async fn transfer(cx: RequestContext) -> ApiResult {
-    let to = cx.query.get("id").filter(|id| !id.is_empty()).map(Into::into);
+    let to = cx.query.non_empty("id").map(Into::into);
     cx.answer_call(Operation::RaftChange(RaftChange::TransferLeadership { to })).await
 }
 

@@ -38,7 +38,7 @@ pub(super) async fn cpu(cx: RequestContext) -> ApiResult {
             "CPU profiles require enable_debug = true in the configuration of this agent, or ACLs";
         return Err(RequestError::new(StatusCode::UNAUTHORIZED, text));
     }
-    let seconds = match cx.query.get("seconds").filter(|seconds| !seconds.is_empty()) {
+    let seconds = match cx.query.non_empty("seconds") {
         None => DURATION,
         Some(text) => match text.parse() {
             Ok(seconds @ 1..=DURATION_MAX) => seconds,

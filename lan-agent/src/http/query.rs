@@ -11,7 +11,6 @@ use api::{
     prepared_query::PreparedQueryDefinition,
     rpc::{Operation, RecordRead, RecordWrite},
 };
-use axum::http::StatusCode;
 use uuid::Uuid;
 
 use super::{
@@ -30,10 +29,8 @@ const BODY_LEN_MAX: usize = 128 * 1024;
 
 /// `GET /v1/query`: lists all queries.
 pub(super) async fn list(cx: RequestContext) -> ApiResult {
-    Ok(ApiReply::answer(
-        cx.call(Operation::Read(RecordRead::QueryRead { id: None })).await?,
-        IndexHeader::Yes,
-    ))
+    let answer = cx.call(Operation::Read(RecordRead::QueryRead { id: None })).await?;
+    Ok(ApiReply::answer(answer, IndexHeader::Yes))
 }
 
 /// `POST /v1/query`: creates a query and returns its ID.
@@ -81,7 +78,7 @@ pub(super) async fn delete(cx: RequestContext) -> ApiResult {
 /// Runs a query. `near` overrides the node to sort by distance from, `limit` is the maximum number
 /// of instances.
 async fn execute(cx: RequestContext, name: Text) -> ApiResult {
-    let limit = match cx.query.get("limit").filter(|text| !text.is_empty()) {
+    let limit = match cx.query.non_empty("limit") {
         None => 0,
         Some(text) => {
             let limit: i64 = text.parse().map_err(|_| {
@@ -128,13 +125,11 @@ async fn read_body(cx: &mut RequestContext) -> Result<Text, RequestError> {
 
 /// Parses the ID of a query. Names are not accepted.
 fn parse_id(text: &str) -> Result<Text, RequestError> {
-    let failed = || {
-        let why = format!(
+    let id = Uuid::try_parse(text).map_err(|_| {
+        RequestError::internal(format!(
             "failed prepared query lookup: {text:?} is not a query ID (a UUID); to run a query by \
              name: {PREFIX}{text}/execute"
-        );
-        RequestError::new(StatusCode::INTERNAL_SERVER_ERROR, why)
-    };
-    let id = Uuid::try_parse(text).map_err(|_| failed())?;
+        ))
+    })?;
     Ok(id.to_string().into())
 }

@@ -57,6 +57,11 @@ impl QueryParams {
         self.pairs().find(|(found, _)| *found == name).map(|(_, value)| value)
     }
 
+    /// Like [`Self::get`], but an empty value counts as missing.
+    pub(super) fn non_empty(&self, name: &str) -> Option<&str> {
+        self.get(name).filter(|value| !value.is_empty())
+    }
+
     /// Returns whether a parameter exists, with or without a value.
     pub(super) fn has(&self, name: &str) -> bool {
         self.get(name).is_some()

@@ -33,7 +33,7 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const TRUE: HeaderValue = HeaderValue::from_static("true");
 const FALSE: HeaderValue = HeaderValue::from_static("false");
-const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
+pub(super) const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 pub(super) const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 pub(super) const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 const EFFECTIVE_CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
@@ -93,9 +93,8 @@ impl ApiReply {
 
     /// Status 200 with plain text of the given content type.
     pub(super) fn text(content_type: &'static str, body: String) -> Self {
-        let mut reply = Self { body: ApiReplyBody::Bytes(body.into()), ..Self::empty() };
-        reply.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-        reply
+        let reply = Self { body: ApiReplyBody::Bytes(body.into()), ..Self::empty() };
+        reply.with_header(header::CONTENT_TYPE, HeaderValue::from_static(content_type))
     }
 
     /// Status 200 with a streamed body.

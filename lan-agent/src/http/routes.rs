@@ -76,7 +76,7 @@ pub(super) fn router(
         .merge(agent_endpoints())
         .merge(service_endpoints())
         .merge(mesh_endpoints())
-        .merge(health_url(Endpoint::new(ByOperation, serves::answer)))
+        .merge(health_url(Endpoint::new(ByOperation, |cx| serves::answer(cx, None))))
         .fallback(Endpoint::new(Public, unsupported_endpoint))
         .with_state(state.clone());
     let table = match pages {
@@ -359,10 +359,8 @@ fn reject_method(method: &Method, allow: &'static str) -> ApiResult {
         return Ok(ApiReply::empty().with_header(header::ALLOW, allow));
     }
     let text = format!("method {method} not allowed");
-    Err(RequestError {
-        allow: Some(allow),
-        ..RequestError::new(StatusCode::METHOD_NOT_ALLOWED, text)
-    })
+    let error = RequestError::new(StatusCode::METHOD_NOT_ALLOWED, text);
+    Err(RequestError { allow: Some(allow), ..error })
 }
 
 async fn unsupported_endpoint(cx: RequestContext) -> ApiResult {

@@ -80,6 +80,9 @@ const HEAD_LEN_MARGIN: usize = 64 * 1024;
 /// Maximum concurrent requests on one HTTP/2 connection: twice the connections of one client.
 const STREAMS_MAX: u32 = 400;
 
+/// How long an HTTP/2 client may take to answer a ping.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Delay after a failed accept, which is usually caused by a lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -171,14 +174,12 @@ pub fn bind(
         Endpoints::All => routes::router(state, headers.into(), pages),
         Endpoints::HealthUrl => routes::health_url_router(state),
     };
+    let total_max = config.connections_max.unwrap_or_else(limits::http_connections);
     let woken = WakeQueue::new(CONNECTION_TURNS);
     let server = Arc::new(HttpServer {
         endpoints,
         router,
-        connections: ConnectionLimiter::new(
-            config.connections_max.unwrap_or_else(limits::http_connections),
-            agent.metrics.http_connections.clone(),
-        ),
+        connections: ConnectionLimiter::new(total_max, agent.metrics.http_connections.clone()),
         connections_per_client_max: config.connections_per_client_max,
         head_len_max: bounds.head_len_max,
         protocol: protocol(bounds.head_len_max, woken.clone()),
@@ -209,7 +210,7 @@ fn protocol(head_len_max: usize, woken: WakeQueue) -> auto::Builder<StreamExecut
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(u32::try_from(head_len_max).unwrap_or(u32::MAX))
         .keep_alive_interval(IDLE_TIMEOUT)
-        .keep_alive_timeout(ACCEPT_RETRY_DELAY * 100);
+        .keep_alive_timeout(PING_TIMEOUT);
     protocol
 }
 
@@ -463,10 +464,9 @@ impl HttpServer {
     /// Logs a failed handshake. Only certificate errors are warnings; other errors may come from
     /// any client.
     fn log_handshake_error(&self, peer: &PeerAddress, error: &HandshakeError) {
-        let mut complaints = self.reported_errors.lock();
         match (error, peer) {
             (HandshakeError::Certificate(reason), PeerAddress::Addr(addr))
-                if complaints.should_log(Instant::now(), addr.ip(), reason) =>
+                if self.reported_errors.lock().should_log(Instant::now(), addr.ip(), reason) =>
             {
                 warn!(%peer, reason, "HTTPS client rejected");
             }

@@ -30,6 +30,7 @@ use super::{
 use crate::{
     agent::lookup::{LookupAnswer, LookupRequest, is_unavailable},
     cache::CacheKey,
+    local::state::LocalService,
 };
 
 /// How long a check waits if the cache has no answer. Load balancers usually give up after two seconds.
@@ -50,21 +51,15 @@ pub(super) async fn answer_public(cx: RequestContext) -> ApiResult {
 
     // Many load balancers cannot send a token. Without one, they only learn about the services of this machine.
     let service = cx.name(MISSING_SERVICE)?;
-    let is_registered = cx
-        .agent
-        .local
-        .read(|state| state.services().any(|entry| is_same_name(&entry.service.name, &service)));
+    let is_instance = |entry: &LocalService| is_same_name(&entry.service.name, &service);
+    let is_registered = cx.agent.local.read(|state| state.services().any(is_instance));
     let uses_dns_token = is_registered && cx.client_token().is_empty();
     let token = uses_dns_token.then(|| cx.agent.config.tokens.current().for_dns().clone());
-    answer_with(cx, token).await
-}
-
-pub(super) async fn answer(cx: RequestContext) -> ApiResult {
-    answer_with(cx, None).await
+    answer(cx, token).await
 }
 
 /// `token` replaces the token of the request.
-async fn answer_with(cx: RequestContext, token: Option<Secret>) -> ApiResult {
+pub(super) async fn answer(cx: RequestContext, token: Option<Secret>) -> ApiResult {
     let service = cx.name(MISSING_SERVICE)?;
     let home = &cx.agent.config.me.dc;
     if let Some(dc) = cx.remote_datacenter()? {

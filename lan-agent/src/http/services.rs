@@ -62,12 +62,8 @@ pub(super) async fn list(cx: RequestContext) -> ApiResult {
 pub(super) async fn get(cx: RequestContext) -> ApiResult {
     let id = cx.path_end()?;
     let known = cx.query.get("hash").and_then(|hash| u64::from_str_radix(hash, 16).ok());
-    let wait = match cx.query.get("wait") {
-        Some(text) => {
-            parse_wait(text).ok_or_else(|| RequestError::bad_request("Invalid wait time"))?
-        }
-        None => std::time::Duration::ZERO,
-    };
+    let wait = cx.query.get("wait").map_or(Some(std::time::Duration::ZERO), parse_wait);
+    let wait = wait.ok_or_else(|| RequestError::bad_request("Invalid wait time"))?;
     let until = Instant::now() + cx.bounds.wait(wait);
     let Some((mut body, hash)) =
         cx.agent.watch_service(&id, &cx.client_token(), known, until).await?
@@ -160,8 +156,7 @@ pub(super) async fn health_by_name(cx: RequestContext) -> ApiResult {
         let none = health_reply(&cx, AggregatedStatus::Critical, &json!([]));
         return Ok(none.with_status(StatusCode::NOT_FOUND));
     };
-    let bodies: Vec<Value> = found.into_iter().map(|(_, body)| body).collect();
-    Ok(health_reply(&cx, worst, &Value::from(bodies)))
+    Ok(health_reply(&cx, worst, &found.into_iter().map(|(_, body)| body).collect()))
 }
 
 /// The combined status of all checks of a service, from best to worst.
@@ -232,11 +227,9 @@ pub(super) async fn receive(cx: &mut RequestContext) -> Result<Bytes, RequestErr
 }
 
 fn maintenance(cx: &RequestContext) -> Result<(bool, String), RequestError> {
-    let enable = match cx.query.get("enable") {
-        None | Some("") => return Err(RequestError::bad_request("Missing value for enable")),
-        Some(text) => boolean::parse(text).ok_or_else(|| {
-            RequestError::bad_request(format!("Invalid value for enable: {text:?}"))
-        })?,
-    };
+    let missing = || RequestError::bad_request("Missing value for enable");
+    let text = cx.query.non_empty("enable").ok_or_else(missing)?;
+    let invalid = || RequestError::bad_request(format!("Invalid value for enable: {text:?}"));
+    let enable = boolean::parse(text).ok_or_else(invalid)?;
     Ok((enable, cx.query.get("reason").unwrap_or_default().to_owned()))
 }

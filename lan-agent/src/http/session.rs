@@ -13,6 +13,7 @@ use api::{
 use primitives::duration::{self, DurationError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use topology::{Datacenter, MemberProfile};
 
 use super::{
     context::RequestContext,
@@ -62,22 +63,9 @@ struct ServiceCheck {
     id: Text,
 }
 
-/// Where a session comes from, and what its node is by default.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum SessionOrigin {
-    /// The datacenter of the lock.
-    Local { node: Text },
-    /// Another datacenter, which does not know the checks of the node.
-    Remote { node: Text },
-}
-
 /// `PUT create`: the body is optional.
 pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
-    let me = &cx.agent.config.me;
-    let origin = match cx.remote_datacenter()? {
-        None => SessionOrigin::Local { node: me.name.as_str().into() },
-        Some(_) => SessionOrigin::Remote { node: format!("{}.{}", me.name, me.dc).into() },
-    };
+    let remote_dc = cx.remote_datacenter()?;
     let setting = "The limit for sessions is not configurable.";
     let body = cx.receive_body(BODY_LEN_MAX, setting).await?;
     let body = if body.is_empty() {
@@ -87,7 +75,8 @@ pub(super) async fn create(mut cx: RequestContext) -> ApiResult {
     };
     cx.guard_destination(None)?;
     body.guard(&cx.ignored)?;
-    cx.answer_call(Operation::SessionCreate(body.into_definition(origin)?)).await
+    let definition = body.into_definition(&cx.agent.config.me, remote_dc)?;
+    cx.answer_call(Operation::SessionCreate(definition)).await
 }
 
 /// `PUT destroy/:id`.
@@ -133,13 +122,19 @@ impl SessionBody {
     }
 
     /// Like Consul, returns 500 for valid JSON with invalid content.
-    fn into_definition(self, origin: SessionOrigin) -> Result<SessionDefinition, RequestError> {
-        let (node, remote) = match (self.node, origin) {
+    fn into_definition(
+        self,
+        me: &MemberProfile,
+        remote_dc: Option<Datacenter>,
+    ) -> Result<SessionDefinition, RequestError> {
+        let (node, remote) = match (self.node, remote_dc) {
             (Some(node), _) if node.is_empty() => {
                 return Err(RequestError::internal("Must provide Node"));
             }
-            (Some(node), _) | (None, SessionOrigin::Local { node }) => (node, false),
-            (None, SessionOrigin::Remote { node }) => (node, true),
+            (Some(node), _) => (node, false),
+            (None, None) => (me.name.as_str().into(), false),
+            // Another datacenter does not know this node and its checks.
+            (None, Some(_)) => (format!("{}.{}", me.name, me.dc).into(), true),
         };
         let behavior = match &*self.behavior {
             "" | "release" => SessionBehavior::Release,
@@ -184,7 +179,7 @@ impl LockDelay {
         let delay = match self {
             LockDelay::Text(text) => match duration::parse(&text) {
                 Ok(delay) => delay,
-                // As a negative number.
+                // A negative number of nanoseconds becomes zero, too.
                 Err(DurationError::Negative(_)) => Duration::ZERO,
                 Err(error) => return Err(go_json::decode_error(error)),
             },

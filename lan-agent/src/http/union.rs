@@ -78,14 +78,15 @@ pub(super) fn check_mergeable(lookup: &CatalogLookup) -> Result<(), RequestError
 /// Creates a response with the merged records and the metadata of each datacenter.
 pub(super) fn reply(answer: Answer) -> ApiReply {
     let parts = answer.meta.parts.clone();
-    let reply = ApiReply::answer(answer, IndexHeader::Yes);
-    let headers =
-        [(DATACENTERS_HEADER, parts_header(&parts)), (INDEX_HEADER, index_vector(&parts))];
-    let headers = headers.map(|(name, text)| (name, HeaderValue::try_from(text)));
-    headers.into_iter().fold(reply, |reply, (name, value)| match value {
-        Ok(value) => reply.with_header(name, value),
-        Err(_) => reply,
-    })
+    let mut reply = ApiReply::answer(answer, IndexHeader::Yes);
+    for (name, text) in
+        [(DATACENTERS_HEADER, parts_header(&parts)), (INDEX_HEADER, index_vector(&parts))]
+    {
+        if let Ok(value) = HeaderValue::try_from(text) {
+            reply = reply.with_header(name, value);
+        }
+    }
+    reply
 }
 
 /// Formats the metadata as a structured header: `dc1;index=7;age_ms=0;rows=3;status=healthy, ...`.

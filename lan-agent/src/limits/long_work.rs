@@ -23,6 +23,8 @@ use tokio::{
 const CLIENT_REQUESTS_MAX: usize = 1024;
 
 /// Clones share the turns.
+#[derive(Clone, derive_more::Debug)]
+#[debug("LongWork {{ clients: {} }}", _0.clients.lock().len())]
 pub struct LongWork<C: Eq + Hash>(Arc<LongWorkState<C>>);
 
 struct LongWorkState<C: Eq + Hash> {
@@ -43,12 +45,6 @@ struct ClientRequest<C: Eq + Hash> {
     client: C,
 }
 
-/// The right to run work. Dropping it lets the next request run.
-struct Turn<C: Eq + Hash> {
-    _permits: [Option<OwnedSemaphorePermit>; 2],
-    _request: ClientRequest<C>,
-}
-
 #[derive(Debug, thiserror::Error)]
 pub enum LongWorkError {
     #[error("too many large answers are waiting to be encoded: retry later")]
@@ -65,22 +61,19 @@ impl<C: Eq + Hash + Clone + Send + 'static> LongWork<C> {
         client: &C,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, LongWorkError> {
-        let turn = self.wait_for_turn(client).await?;
-        let working = spawn_blocking(move || {
-            let result = work();
-            drop(turn);
-            result
-        });
-        Ok(working.await?)
-    }
-
-    async fn wait_for_turn(&self, client: &C) -> Result<Turn<C>, LongWorkError> {
         let Some((request, first)) = self.enqueue(client) else {
             api::limits::exceeded("large_answers_waiting");
             return Err(LongWorkError::Busy);
         };
         let permits = [acquire(first).await, acquire(self.0.turn.clone()).await];
-        Ok(Turn { _permits: permits, _request: request })
+
+        let working = spawn_blocking(move || {
+            let result = work();
+            // This lets the next request run.
+            drop((permits, request));
+            result
+        });
+        Ok(working.await?)
     }
 
     /// Returns `None` if the client has too many requests.
@@ -124,22 +117,10 @@ impl From<LongWorkError> for RpcError {
     }
 }
 
-impl<C: Eq + Hash> Clone for LongWork<C> {
-    fn clone(&self) -> Self {
-        Self(self.0.clone())
-    }
-}
-
 impl<C: Eq + Hash> Default for LongWork<C> {
     fn default() -> Self {
         let turn = Arc::new(Semaphore::new(1));
         Self(Arc::new(LongWorkState { turn, clients: Mutex::default() }))
-    }
-}
-
-impl<C: Eq + Hash> std::fmt::Debug for LongWork<C> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LongWork").field("clients", &self.0.clients.lock().len()).finish()
     }
 }
 

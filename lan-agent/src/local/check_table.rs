@@ -30,9 +30,9 @@ pub(super) struct CheckTable {
     /// The checks that the catalog does not match.
     unsynced: IdsByService,
     deadlines: BTreeSet<(Instant, Text)>,
-    critical: CriticalChecks,
+    pub(super) critical: CriticalChecks,
     /// The statuses of the checks that have had a result. Copies share memory.
-    reported: OrdMap<Text, CheckStatus>,
+    pub(super) reported: OrdMap<Text, CheckStatus>,
 }
 
 impl CheckTable {
@@ -65,14 +65,6 @@ impl CheckTable {
     /// Returns the IDs of the services with such checks.
     pub(super) fn unsynced_services(&self) -> impl Iterator<Item = &Text> {
         self.unsynced.0.keys()
-    }
-
-    pub(super) fn critical(&self) -> &CriticalChecks {
-        &self.critical
-    }
-
-    pub(super) fn reported(&self) -> &OrdMap<Text, CheckStatus> {
-        &self.reported
     }
 
     /// Returns the earliest deadline of a check.
@@ -244,7 +236,7 @@ mod tests {
                 let is_critical =
                     |it: &&LocalCheck| is_own(it) && it.check.status == CheckStatus::Critical;
                 let critical = table.all().filter(is_critical).count();
-                let counts = table.critical();
+                let counts = &table.critical;
                 for counts in [&counts.by_service_id, &counts.by_service_name] {
                     prop_assert_eq!(counts.get(service).map_or(0, |count| *count as usize), critical);
                 }

@@ -128,7 +128,7 @@ pub(super) struct OrphanedCheck {
 pub struct NodeState {
     /// The node as registered in the catalog.
     pub(super) node: CatalogNode,
-    output_delay: Duration,
+    pub(super) output_delay: Duration,
     pub(super) services: BTreeMap<Text, LocalService>,
     service_spellings: Spellings,
     pub(super) checks: CheckTable,
@@ -172,16 +172,6 @@ impl NodeState {
         changed
     }
 
-    pub(super) fn delays_output(&self) -> bool {
-        !self.output_delay.is_zero()
-    }
-
-    /// Returns the services that have changed since the last call, with an empty ID for the checks of
-    /// the node.
-    pub(super) fn take_changed(&mut self) -> BTreeSet<Text> {
-        std::mem::take(&mut self.changed)
-    }
-
     pub fn services(&self) -> impl Iterator<Item = &LocalService> {
         self.services.values()
     }
@@ -221,13 +211,13 @@ impl NodeState {
     }
 
     pub fn critical_checks(&self) -> &CriticalChecks {
-        self.checks.critical()
+        &self.checks.critical
     }
 
     /// Returns the statuses of the checks that have had a result. Comparing two versions is as fast as
     /// their differences are few.
     pub fn reported_checks(&self) -> &OrdMap<Text, CheckStatus> {
-        self.checks.reported()
+        &self.checks.reported
     }
 
     /// Returns the worst status of a service's checks and the node's. Maintenance mode is critical.
@@ -295,9 +285,8 @@ impl NodeState {
             });
         }
         self.rejected.forget(&ChangeSubject::Service(id.clone()));
-        let is_sidecar = false;
         let token = Secret::default();
-        let entry = LocalService { service, source, is_sidecar, token, defined_tags };
+        let entry = LocalService { service, source, is_sidecar: false, token, defined_tags };
         self.services.insert(id.clone(), entry);
         self.service_spellings.insert(&id);
         self.changed.insert(id.clone());
@@ -375,10 +364,6 @@ impl NodeState {
         let owner = self.service_of_check(&definition.service_id)?;
         let mut check = definition.check();
         check.service_name = owner.map(|it| it.service.name.clone()).unwrap_or_default();
-        let expires = match definition.probe {
-            Probe::Ttl(ttl) => Some(now + ttl),
-            _ => None,
-        };
         let known = self.checks.get(&definition.id);
         let has_reported = known.map_or(last.is_some(), |entry| entry.has_reported);
         let has_started = known.map_or(last.is_some(), |entry| entry.has_started);
@@ -397,7 +382,7 @@ impl NodeState {
             has_started: has_started || check.status != CheckStatus::Critical,
             check,
             source,
-            expires_at: expires,
+            expires_at: ttl(&definition).map(|ttl| now + ttl),
             definition,
         };
         cancel_removal(&mut self.removed_checks, &entry.check.id);
@@ -458,10 +443,7 @@ impl NodeState {
         let delay = self.output_delay;
         let changed_services = &mut self.changed;
         let reported = self.checks.update(id, |entry| {
-            let ttl = match &entry.definition.probe {
-                Probe::Ttl(ttl) => Some(*ttl),
-                _ => None,
-            };
+            let ttl = ttl(&entry.definition);
             entry.expires_at = ttl.map(|ttl| now + ttl);
             entry.has_started |= status != CheckStatus::Critical;
             let is_first = !std::mem::replace(&mut entry.has_reported, true);
@@ -557,6 +539,10 @@ impl LocalCheck {
         }
         true
     }
+}
+
+fn ttl(check: &CheckDefinition) -> Option<Duration> {
+    if let Probe::Ttl(ttl) = check.probe { Some(ttl) } else { None }
 }
 
 /// The removal of another spelling would remove the new record from the catalog, too.

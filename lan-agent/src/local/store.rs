@@ -44,7 +44,6 @@ pub const TTL_STATUSES: RecordKind<SavedResult> = RecordKind("words", PhantomDat
 #[error("cannot write {}: {source}", path.display())]
 pub struct StoreError {
     pub path: PathBuf,
-    #[source]
     pub source: io::Error,
 }
 
@@ -140,18 +139,14 @@ impl RegistrationStore {
 }
 
 fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    let content = files::read(path, FILE_LEN_MAX).and_then(|content| {
-        let record: StoredRecord<T> = serde_json::from_slice(&content.unwrap_or_default())?;
-        Ok(record.value)
+    let record = files::read(path, FILE_LEN_MAX).and_then(|content| {
+        Ok(serde_json::from_slice::<StoredRecord<T>>(&content.unwrap_or_default())?)
     });
-    match content {
-        Ok(value) => Some(value),
-        Err(error) => {
-            let path = path.display();
-            tracing::error!(%path, %error, "could not read a registration; register it again");
-            None
-        }
+    if let Err(error) = &record {
+        let path = path.display();
+        tracing::error!(%path, %error, "could not read a registration; register it again");
     }
+    Some(record.ok()?.value)
 }
 
 #[cfg(test)]

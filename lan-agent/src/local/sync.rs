@@ -54,16 +54,16 @@ pub struct CatalogChange {
     pub token: Secret,
     pub stage: SyncStage,
     pub subject: ChangeSubject,
-    /// The records that the catalog contains afterwards.
-    confirms: ConfirmedState,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct ConfirmedState {
-    node: Option<CatalogNode>,
-    service: Option<CatalogService>,
-    checks: Vec<HealthCheck>,
-    removed: Option<DeregistrationTarget>,
+impl CatalogChange {
+    /// Returns `None` for a removal.
+    fn registration(&self) -> Option<&Registration> {
+        match &self.operation {
+            Operation::Write(RecordWrite::Register(registration)) => Some(registration),
+            _ => None,
+        }
+    }
 }
 
 /// Compares the local state with the catalog. `known` is the node with its services in the catalog,
@@ -102,7 +102,7 @@ pub fn compare(state: &mut NodeState, known: Option<&NodeServices>, checks: &[He
 
 fn compare_checks(state: &mut NodeState, known: &[HealthCheck]) {
     let known: HashMap<&Text, &HealthCheck> = known.iter().map(|it| (&it.id, it)).collect();
-    let delayed = state.delays_output();
+    let delayed = !state.output_delay.is_zero();
     for id in state.checks.ids() {
         // The catalog removes the checks of a service with it.
         let known = known.get(&id).filter(|it| !state.removed_services.contains(&it.service_id));
@@ -182,7 +182,7 @@ fn rejected_results(
         let subject = ChangeSubject::CheckResult(check.id.clone());
         registration(state, NodePart::Separate, (token, subject), None, vec![check.clone()])
     };
-    rejected.flat_map(|it| &it.confirms.checks).map(change).collect()
+    rejected.filter_map(CatalogChange::registration).flat_map(|it| &it.checks).map(change).collect()
 }
 
 /// Returns the requests for the node and its own checks, in addition to those for services.
@@ -192,7 +192,8 @@ fn node_changes(
     of_services: &[CatalogChange],
 ) -> Vec<CatalogChange> {
     let mut pending = pending_checks(state, tokens, "");
-    let is_included = of_services.iter().any(|change| change.confirms.node.is_some());
+    let is_included =
+        of_services.iter().filter_map(CatalogChange::registration).any(|it| !it.skip_node_update);
     if !state.node_in_sync && !is_included {
         pending.entry(tokens.for_agent()).or_default();
     }
@@ -210,26 +211,20 @@ fn node_changes(
 /// Returns the requests that remove records. As in Consul, they always have the token of the agent:
 /// that of a removed service may not exist any more.
 fn removals(state: &NodeState, tokens: &TokenValues) -> Vec<CatalogChange> {
-    let services =
-        state.removed_services.iter().cloned().map(|id| {
-            (ChangeSubject::RemovedService(id.clone()), DeregistrationTarget::Service(id))
-        });
-    let checks = state
-        .removed_checks
-        .iter()
-        .cloned()
-        .map(|id| (ChangeSubject::RemovedCheck(id.clone()), DeregistrationTarget::Check(id)));
-    let change = |(subject, target): (ChangeSubject, DeregistrationTarget)| CatalogChange {
-        operation: Operation::Write(RecordWrite::Deregister(Deregistration {
-            node: state.node.name.clone(),
-            target: target.clone(),
-        })),
-        token: tokens.for_agent().clone(),
-        stage: SyncStage::Removal,
-        subject,
-        confirms: ConfirmedState { removed: Some(target), ..ConfirmedState::default() },
+    let removal = |subject, target| {
+        let deregistration = Deregistration { node: state.node.name.clone(), target };
+        let operation = Operation::Write(RecordWrite::Deregister(deregistration));
+        let token = tokens.for_agent().clone();
+        CatalogChange { operation, token, stage: SyncStage::Removal, subject }
     };
-    services.chain(checks).map(change).collect()
+    let services = state.removed_services.iter().map(|id| {
+        let target = DeregistrationTarget::Service(id.clone());
+        removal(ChangeSubject::RemovedService(id.clone()), target)
+    });
+    let checks = state.removed_checks.iter().map(|id| {
+        removal(ChangeSubject::RemovedCheck(id.clone()), DeregistrationTarget::Check(id.clone()))
+    });
+    services.chain(checks).collect()
 }
 
 /// Returns the checks of a service, or of the node, that the catalog does not match, by token.
@@ -264,8 +259,22 @@ fn check_subject(checks: &[HealthCheck]) -> ChangeSubject {
 
 /// Marks the records of a successful request as synced.
 pub fn mark_synced(state: &mut NodeState, change: &CatalogChange) {
-    let confirmed = &change.confirms;
-    state.node_in_sync |= confirmed.node.as_ref() == Some(&state.node);
+    match &change.subject {
+        ChangeSubject::RemovedService(id) => {
+            state.removed_services.remove(id);
+            state.reported.remove(id);
+        }
+        ChangeSubject::RemovedCheck(id) => {
+            state.removed_checks.remove(id);
+        }
+        ChangeSubject::Node
+        | ChangeSubject::Service(_)
+        | ChangeSubject::Check(_)
+        | ChangeSubject::CheckResult(_) => {}
+    }
+
+    let Some(confirmed) = change.registration() else { return };
+    state.node_in_sync |= !confirmed.skip_node_update && confirmed.node == state.node;
     state.reported.extend(confirmed.service.iter().map(|it| (it.id.clone(), endpoint(it))));
     if let Some(service) = &confirmed.service
         && state.service(&service.id).is_some_and(|entry| entry.service == *service)
@@ -281,16 +290,6 @@ pub fn mark_synced(state: &mut NodeState, change: &CatalogChange) {
         if state.check(&check.id).is_some_and(|it| it.check.service_id == check.service_id) {
             cancel_removal(&mut state.removed_checks, &check.id);
         }
-    }
-    match &confirmed.removed {
-        Some(DeregistrationTarget::Service(id)) => {
-            state.removed_services.remove(id);
-            state.reported.remove(id);
-        }
-        Some(DeregistrationTarget::Check(id)) => {
-            state.removed_checks.remove(id);
-        }
-        Some(DeregistrationTarget::Node) | None => {}
     }
 }
 
@@ -340,12 +339,6 @@ fn registration(
     checks: Vec<HealthCheck>,
 ) -> CatalogChange {
     let updates_node = !state.node_in_sync && node == NodePart::Included;
-    let confirms = ConfirmedState {
-        node: updates_node.then(|| state.node.clone()),
-        service: service.clone(),
-        checks: checks.clone(),
-        removed: None,
-    };
     let has_failed = |check: &HealthCheck| {
         check.status == CheckStatus::Critical
             && state.check(&check.id).is_some_and(|local| local.has_started)
@@ -363,7 +356,6 @@ fn registration(
             SyncStage::AfterNode
         },
         subject,
-        confirms,
     }
 }
 

@@ -4,7 +4,7 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     time::Duration,
 };
 
@@ -19,9 +19,11 @@ use primitives::duration;
 use socket2::SockRef;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, Interest},
-    net::{TcpSocket, TcpStream, UdpSocket},
+    net::{TcpSocket, TcpStream},
     time::timeout,
 };
+
+use crate::sockets::connect_udp;
 
 /// Allows for one lost packet on a long line.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -142,10 +144,7 @@ async fn protocol_at(addr: SocketAddr) -> PortProtocol {
 
 /// Sends an empty datagram, and fails if it is refused.
 async fn send_datagram(addr: SocketAddr) -> io::Result<()> {
-    let any: IpAddr =
-        if addr.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(addr).await?;
+    let socket = connect_udp(addr).await?;
     socket.send(&[]).await?;
     drop(timeout(LOCAL_TIMEOUT, socket.ready(Interest::ERROR)).await);
     socket.take_error()?.map_or(Ok(()), Err)
@@ -172,7 +171,7 @@ fn outcome(attempts: &[Result<(), String>], noun: &str) -> PathOutcome {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, UdpSocket};
 
     use super::*;
 

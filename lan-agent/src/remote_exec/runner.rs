@@ -64,12 +64,6 @@ pub(super) struct JobRunner {
     keys: JobKeys,
 }
 
-/// The job while its session exists.
-struct StoredJob {
-    body: Bytes,
-    index: u64,
-}
-
 impl JobRunner {
     pub(super) fn new(agent: Arc<Agent>, keys: JobKeys) -> Self {
         Self { agent, keys }
@@ -94,12 +88,12 @@ impl JobRunner {
             debug!("job not replicated to the server yet: asking the leader");
             job = self.read(Consistency::Default, None, deadline).await?;
         }
-        let StoredJob { body, index } = job.ok_or(JobError::SessionEnded)?;
+        let Answer { body, meta, .. } = job.ok_or(JobError::SessionEnded)?;
         let spec: JobSpec = serde_json::from_slice(&body)?;
         let mut command = None;
         let outcome = tokio::select! {
             biased;
-            error = self.session_end(index) => Err(error),
+            error = self.session_end(meta.index) => Err(error),
             outcome = self.execute(spec, &mut command) => outcome,
         };
         if let Some(mut command) = command {
@@ -169,7 +163,7 @@ impl JobRunner {
             let blocking = Blocking { index, wait: CONFIRM_INTERVAL };
             match self.read(Consistency::Default, Some(blocking), deadline).await {
                 Ok(Some(job)) => {
-                    index = job.index;
+                    index = job.meta.index;
                     deadline = Instant::now() + SESSION_TTL;
                 }
                 Ok(None) => return JobError::SessionEnded,
@@ -185,12 +179,13 @@ impl JobRunner {
         consistency: Consistency,
         blocking: Option<Blocking>,
         deadline: Instant,
-    ) -> Result<Option<StoredJob>, RpcError> {
+    ) -> Result<Option<Answer>, RpcError> {
         let operation = Operation::Read(RecordRead::KvGet { key: self.keys.spec(), raw: true });
-        let request = RpcRequest { consistency, blocking, deadline, ..self.request(operation) };
-        let Answer { outcome, meta, body } = self.agent.call(request).await?;
-        let is_locked = outcome == AnswerOutcome::Found && meta.lock_fence.is_some();
-        Ok(is_locked.then_some(StoredJob { body, index: meta.index }))
+        let request =
+            RpcRequest { consistency, blocking, deadline, ..self.agent.own_request(operation) };
+        let job = self.agent.call(request).await?;
+        let is_locked = job.outcome == AnswerOutcome::Found && job.meta.lock_fence.is_some();
+        Ok(is_locked.then_some(job))
     }
 
     async fn acknowledge(&self) -> Result<(), JobError> {
@@ -228,7 +223,7 @@ impl JobRunner {
     /// Sends a write. Repeats it with the same ID if a server may accept it later, so that it is
     /// applied once.
     async fn write(&self, operation: Operation) -> Result<Answer, RpcError> {
-        let request = self.request(operation);
+        let request = self.agent.own_request(operation);
         loop {
             let deadline = Instant::now() + self.agent.config.request_timeout;
             match self.agent.call(RpcRequest { deadline, ..request.clone() }).await {
@@ -243,12 +238,6 @@ impl JobRunner {
                 result => return result,
             }
         }
-    }
-
-    /// Returns a request to the local datacenter with the token of the agent.
-    fn request(&self, operation: Operation) -> RpcRequest {
-        let token = self.agent.config.tokens.current().for_agent().clone();
-        self.agent.request(operation, token, None)
     }
 
     /// Returns the change of a key that is deleted when the session ends.

@@ -46,14 +46,6 @@ struct CachedToken {
 
 type Resolved = Result<Arc<Authorizer>, RpcError>;
 
-/// What to do with the remembered permissions of a token.
-enum CacheUse {
-    Current(Arc<Authorizer>),
-    /// Use them, and ask for newer ones in the meantime.
-    Refresh(Arc<Authorizer>),
-    Ask,
-}
-
 impl TokenCache {
     /// Returns what a token permits. `ask` requests it, and returns [`RpcError::Denied`] if the
     /// token does not exist. If that takes longer than `ask_timeout`, `down_policy` applies. `now_ms`
@@ -69,22 +61,30 @@ impl TokenCache {
     where
         F: Future<Output = Result<TokenPermissions, RpcError>> + Send + 'static,
     {
-        match self.look_up(secret, settings, now_ms)? {
-            CacheUse::Current(authorizer) => Ok(authorizer),
-            CacheUse::Refresh(authorizer) => {
+        if let Some(cached) = self.known.load().get(secret) {
+            if cached.authorizer.token().is_expired(now_ms) {
+                return Err(RpcError::token_not_found());
+            }
+
+            let age = Duration::from_millis(now_ms.saturating_sub(cached.resolved_ms));
+            if age < settings.token_ttl {
+                return Ok(cached.authorizer.clone());
+            }
+
+            // This policy uses the old permissions, and asks for newer ones in the meantime.
+            if settings.down_policy == DownPolicy::AsyncCache {
                 // If there are too many requests, a later caller starts this one.
                 let _ = self.request(secret, now_ms, ask);
-                Ok(authorizer)
+                return Ok(cached.authorizer.clone());
             }
-            CacheUse::Ask => {
-                match self.request(secret, now_ms, ask)?.answer_within(ask_timeout).await {
-                    Err(error) if !matches!(error, RpcError::Denied(_)) => {
-                        tracing::debug!(%error, policy = ?settings.down_policy, "could not resolve a token");
-                        Ok(self.without_answer(secret, settings.down_policy, &error))
-                    }
-                    resolved => resolved,
-                }
+        }
+
+        match self.request(secret, now_ms, ask)?.answer_within(ask_timeout).await {
+            Err(error) if !matches!(error, RpcError::Denied(_)) => {
+                tracing::debug!(%error, policy = ?settings.down_policy, "could not resolve a token");
+                Ok(self.without_answer(secret, settings.down_policy, &error))
             }
+            resolved => resolved,
         }
     }
 
@@ -92,25 +92,6 @@ impl TokenCache {
     pub fn is_expired(&self, secret: &Secret, now_ms: u64) -> bool {
         let known = self.known.load();
         known.get(secret).is_some_and(|cached| cached.authorizer.token().is_expired(now_ms))
-    }
-
-    fn look_up(
-        &self,
-        secret: &Secret,
-        settings: &AclSettings,
-        now_ms: u64,
-    ) -> Result<CacheUse, RpcError> {
-        let table = self.known.load();
-        let Some(cached) = table.get(secret) else { return Ok(CacheUse::Ask) };
-        if cached.authorizer.token().is_expired(now_ms) {
-            return Err(RpcError::token_not_found());
-        }
-        let age = Duration::from_millis(now_ms.saturating_sub(cached.resolved_ms));
-        Ok(match settings.down_policy {
-            _ if age < settings.token_ttl => CacheUse::Current(cached.authorizer.clone()),
-            DownPolicy::AsyncCache => CacheUse::Refresh(cached.authorizer.clone()),
-            DownPolicy::Allow | DownPolicy::Deny | DownPolicy::ExtendCache => CacheUse::Ask,
-        })
     }
 
     /// Joins the request for a token, or starts one.

@@ -18,7 +18,7 @@ use tracing::{debug, error, warn};
 
 use crate::{
     agent::{Agent, events::EventQuery},
-    checks::CallbackClient,
+    checks::JsonClient,
     http::rules::HttpLimits,
     watches::handler::{WatchEvent, notify_handler},
 };
@@ -65,8 +65,8 @@ impl WatchRunner {
             if let Some(index) = previous.iter().position(continues) {
                 return previous.swap_remove(index);
             }
-            let client = CallbackClient::new(self.0.proxies.clone());
-            let task = tokio::spawn(run(self.0.agent.clone(), config.clone(), client));
+            let client = Arc::new(JsonClient::new("", self.0.proxies.clone()));
+            let task = tokio::spawn(run(self.0.agent.clone(), Arc::new(config.clone()), client));
             RunningWatch { config: config.clone(), _task: AbortOnDropHandle::new(task) }
         };
         *running = watches.iter().map(start).collect();
@@ -74,9 +74,7 @@ impl WatchRunner {
 }
 
 /// Runs a watch until the agent stops.
-async fn run(agent: Arc<Agent>, watch: WatchConfig, client: CallbackClient) {
-    let watch = Arc::new(watch);
-    let client = Arc::new(client);
+async fn run(agent: Arc<Agent>, watch: Arc<WatchConfig>, client: Arc<JsonClient>) {
     let mut progress = WatchProgress::default();
     let kind = watch.target.kind();
     loop {
@@ -94,11 +92,7 @@ async fn run(agent: Arc<Agent>, watch: WatchConfig, client: CallbackClient) {
             Err(error) => {
                 let pause = progress.record_failure();
                 warn!(kind, %error, retry = ?pause, "watch failed");
-                tokio::select! {
-                    biased;
-                    () = agent.stopping().cancelled() => return,
-                    () = sleep(pause) => {}
-                }
+                agent.stopping().run_until_cancelled(sleep(pause)).await;
             }
         }
     }
@@ -107,7 +101,7 @@ async fn run(agent: Arc<Agent>, watch: WatchConfig, client: CallbackClient) {
 /// Runs the handler and waits for it. The handler continues if this future is dropped.
 async fn run_handler(
     watch: &Arc<WatchConfig>,
-    client: &Arc<CallbackClient>,
+    client: &Arc<JsonClient>,
     index: u64,
     value: &Value,
 ) {
@@ -174,13 +168,12 @@ async fn ask_servers(
     token: Secret,
     blocking: Option<Blocking>,
 ) -> Result<Answer, RpcError> {
-    let own = &agent.config.me.dc;
     let dc = match watch.datacenter.as_str() {
         "" => None,
         name => Some(Datacenter::new(name).map_err(|error| RpcError::Bad(error.to_string()))?),
     };
     let request = RpcRequest {
-        dc: dc.filter(|dc| dc != own),
+        dc: dc.filter(|dc| *dc != agent.config.me.dc),
         consistency: if watch.stale { Consistency::Stale } else { Consistency::Default },
         ..agent.request(operation, token, blocking)
     };

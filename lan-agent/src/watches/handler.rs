@@ -26,7 +26,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout_at},
 };
 
-use crate::checks::{CallbackClient, kill_tree, run_on_new_thread};
+use crate::checks::{JsonClient, kill_tree, run_on_new_thread};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandlerError {
@@ -51,7 +51,7 @@ pub(super) struct WatchEvent<'a> {
 
 pub(super) async fn notify_handler(
     watch: &WatchConfig,
-    client: &CallbackClient,
+    client: &JsonClient,
     event: WatchEvent<'_>,
 ) -> Result<(), HandlerError> {
     match &watch.handler {
@@ -61,8 +61,7 @@ pub(super) async fn notify_handler(
             run(&args, event, watch.timeout).await
         }
         WatchHandler::Http(http) => {
-            let request = request(http, &event);
-            let sent = client.send(&request, watch.timeout).await;
+            let sent = client.deliver(&request(http, &event), watch.timeout).await;
             sent.map_err(HandlerError::HttpFailed)
         }
     }
@@ -146,7 +145,7 @@ mod tests {
     async fn notify_within(timeout: Duration, script: &str) -> Result<(), HandlerError> {
         let watch = watch(WatchHandler::Shell(script.to_owned()), timeout);
         let event = WatchEvent { index: 7, line: "{\"a\":1}\n" };
-        notify_handler(&watch, &CallbackClient::new(Default::default()), event).await
+        notify_handler(&watch, &JsonClient::new("", Default::default()), event).await
     }
 
     async fn notify_script(script: &str) -> Result<(), HandlerError> {
@@ -185,7 +184,7 @@ mod tests {
         let missing = WatchHandler::Program(vec!["/nowhere/at-all".to_owned()]);
         let event = WatchEvent { index: 7, line: "" };
         let error =
-            notify_handler(&watch(missing, LONG), &CallbackClient::new(Default::default()), event)
+            notify_handler(&watch(missing, LONG), &JsonClient::new("", Default::default()), event)
                 .await
                 .unwrap_err()
                 .to_string();

@@ -105,10 +105,8 @@ pub fn subset_names(split: &Split) -> SubsetNames {
         let dc = &target.datacenter;
         names.add(service, dc.as_str(), target.gateway_subset());
         if targets().filter(|it| it.service == *service && it.datacenter == *dc).count() > 1 {
-            let subset = Subset {
-                name: target.gateway_subset().to_owned(),
-                selection: target.subset.clone(),
-            };
+            let name = target.gateway_subset().to_owned();
+            let subset = Subset { name, selection: target.subset.clone() };
             let all = InstanceQuery::new(Subject::Mesh, service, Scope::Datacenter(dc.to_string()));
             names.alternatives.push(InstanceQuery { subset: Some(subset), ..all });
         }

@@ -1,7 +1,6 @@
 //! Which ports an ingress gateway listens on, and which service a host name stands for.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use api::{config_entry::mesh::ListenerTls, http_route::HeaderChanges, intention::WILDCARD};
 use serde::Deserialize;

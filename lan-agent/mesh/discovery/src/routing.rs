@@ -82,12 +82,10 @@ impl SubsetNames {
 
 impl Endpoint {
     fn new(instance: &Instance, addr: &HostPort) -> Self {
-        let service = instance.service.clone();
-        let dc = instance.dc.clone();
         Self {
             addr: addr.clone(),
-            service,
-            dc,
+            service: instance.service.clone(),
+            dc: instance.dc.clone(),
             kind: instance.kind,
             is_gateway: false,
             subset: String::new(),

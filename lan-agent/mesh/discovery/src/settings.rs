@@ -134,11 +134,8 @@ impl ProxySettings {
             let Some(proxy_addr) = self.bind_addr(self.registration.port) else { break };
             let Some(target) = self.local_addr(definition.local_path_port) else { continue };
             let path = if definition.path.is_empty() { "/" } else { &definition.path };
-            let exposed = ExposedPath {
-                path: path.to_owned(),
-                target,
-                is_http2: definition.protocol == "http2",
-            };
+            let is_http2 = definition.protocol == "http2";
+            let exposed = ExposedPath { path: path.to_owned(), target, is_http2 };
             let addr = SocketAddr::new(proxy_addr.ip(), definition.listener_port);
             if addr == proxy_addr {
                 warn!(%addr, path.path = path, "path not exposed: its ListenerPort is the port of the proxy");

@@ -118,7 +118,8 @@ impl Reply {
     }
 
     pub fn json<T: DeserializeOwned>(self) -> anyhow::Result<T> {
-        serde_json::from_slice(&self.into_json()?).context(UNEXPECTED)
+        let Body::Json(bytes) = self.body? else { anyhow::bail!(UNEXPECTED) };
+        serde_json::from_slice(&bytes).context(UNEXPECTED)
     }
 
     pub(crate) fn registration(self) -> anyhow::Result<Registration> {
@@ -132,13 +133,6 @@ impl Reply {
         match self.body {
             Ok(Body::Leaf(leaf)) => Ok(leaf),
             _ => self.json(),
-        }
-    }
-
-    fn into_json(self) -> anyhow::Result<Bytes> {
-        match self.body? {
-            Body::Json(bytes) => Ok(bytes),
-            Body::Registration(_) | Body::Leaf(_) => anyhow::bail!(UNEXPECTED),
         }
     }
 }

@@ -80,9 +80,8 @@ impl AccessLog {
     pub(crate) fn begin(&self, client: IpAddr) -> AccessRecord {
         let current = self.0.lock().as_ref().and_then(Watched::current);
         AccessRecord(current.and_then(Arc::unwrap_or_clone).map(|queue| {
-            let now_ms = WallClock::System.now().unix_timestamp_nanos() / 1_000_000;
             let known = [
-                ("START_TIME", json!(Timestamp(now_ms.try_into().unwrap_or_default()))),
+                ("START_TIME", json!(Timestamp::of(WallClock::System.now()))),
                 ("DOWNSTREAM_REMOTE_ADDRESS", json!(client)),
                 ("DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT", json!(client)),
                 (RECEIVED, json!(0)),
@@ -124,10 +123,8 @@ impl Drop for PendingLine {
         if !variables.contains_key(SERVICE) {
             return;
         }
-        variables.insert(
-            "DURATION".to_owned(),
-            primitives::duration::millis(self.start.elapsed()).into(),
-        );
+        let duration_ms = primitives::duration::millis(self.start.elapsed());
+        variables.insert("DURATION".to_owned(), duration_ms.into());
         let line = match &self.queue.format {
             Value::String(format) => fill_text(format, variables),
             format => fill_json(format, variables).to_string(),

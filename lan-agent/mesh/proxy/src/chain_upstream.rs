@@ -38,8 +38,9 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct UpstreamPlan {
     pub(crate) chain: ChainQuery,
-    /// `None`: as in the chain, like the next one.
+    /// `None` for the mode in the chain.
     pub(crate) gateway_mode: Option<GatewayMode>,
+    /// `None` for the timeout in the chain.
     pub(crate) connect_timeout: Option<Duration>,
     pub(crate) reach: Reach,
 }
@@ -75,12 +76,8 @@ type TargetLookup = (InstanceQuery, Routing);
 impl ChainUpstream {
     pub(crate) fn new(source: &Arc<Source>, plan: UpstreamPlan) -> Arc<Self> {
         let targets = Watched::computed(|it| follow(source.clone(), plan.clone(), it));
-        Arc::new(Self {
-            source: source.clone(),
-            tickets: source.context.seed.into(),
-            plan,
-            targets,
-        })
+        let tickets = source.context.seed.into();
+        Arc::new(Self { source: source.clone(), tickets, plan, targets })
     }
 
     pub(crate) async fn targets(&self) -> Arc<Targets> {

@@ -51,10 +51,6 @@ impl Context {
         seed: u64,
         stopping: CancellationToken,
     ) -> Self {
-        let metrics = ProxyMetrics::resolve();
-        let usage = Usage::default();
-        let resolver = HostResolver::default();
-        let warnings = Mutex::default();
         Self {
             agent: AgentApi::new(agent.another()),
             connection: agent,
@@ -62,10 +58,10 @@ impl Context {
             limits,
             seed,
             stopping,
-            metrics,
-            usage,
-            resolver,
-            warnings,
+            metrics: ProxyMetrics::resolve(),
+            usage: Usage::default(),
+            resolver: HostResolver::default(),
+            warnings: Mutex::default(),
         }
     }
 

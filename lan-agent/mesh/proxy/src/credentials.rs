@@ -39,11 +39,8 @@ pub(crate) fn watch(context: &Arc<Context>, service: &str) -> Credentials {
             let key = leaf.key.clone();
             let root_count = authorities.len();
             let bundle = PemBundle { certificates, key, authorities };
-            match MeshTls::with_limits(
-                &bundle,
-                &limits(&settings.incoming),
-                &limits(&settings.outgoing),
-            ) {
+            let [incoming, outgoing] = [&settings.incoming, &settings.outgoing].map(limits);
+            match MeshTls::with_limits(&bundle, &incoming, &outgoing) {
                 Ok(tls) => {
                     info!(service, expires = %tls.not_after(), roots = root_count, "certificates loaded");
                     expiry.set(tls.not_after().unix_timestamp() as f64);

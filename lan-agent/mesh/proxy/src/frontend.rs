@@ -36,16 +36,14 @@ impl Frontend {
     /// them to answer.
     pub(crate) async fn shutdown(self, drain_timeout: Duration) {
         let Self { mut public, mut local, registrar, .. } = self;
-        let open = |listeners: [&Listeners; 2]| listeners.map(Listeners::open_connections);
-        let [inbound, outbound] = open([&public, &local]);
-        info!(connections = inbound + outbound, "proxy stopping");
+        info!(connections = public.open_connections() + local.open_connections(), "proxy stopping");
         let draining = async {
             public.drain().await;
             local.drain().await;
         };
         if tokio::join!(timeout(drain_timeout, draining), registrar.shutdown()).0.is_err() {
-            let [inbound, outbound] = open([&public, &local]);
-            warn!(connections = inbound + outbound, "drain timeout reached; closing connections");
+            let connections = public.open_connections() + local.open_connections();
+            warn!(connections, "drain timeout reached; closing connections");
         }
     }
 }

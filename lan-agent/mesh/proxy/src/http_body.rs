@@ -56,13 +56,11 @@ impl StreamTimer {
         request: Option<Duration>,
         record: AccessRecord,
     ) -> Arc<Self> {
+        let progress = StreamProgress { last_data: Instant::now(), request_end: None };
         Arc::new(Self {
             idle_timeout: if idle.is_zero() { IDLE_TIMEOUT } else { idle },
             request_timeout: request.unwrap_or(NO_TIMEOUT),
-            progress: watch::Sender::new(StreamProgress {
-                last_data: Instant::now(),
-                request_end: None,
-            }),
+            progress: watch::Sender::new(progress),
             record,
         })
     }
@@ -140,9 +138,8 @@ impl<B: Body<Data = Bytes, Error: Error> + Unpin> Body for TimedBody<B> {
                 frame.map(|it| it.map_err(|error| ConnectionError::Exchange(error.to_string()))),
             );
         }
-        let error = ready!(
-            expiry.get_or_insert_with(|| Box::pin(timer.clone().expired())).as_mut().poll(cx)
-        );
+        let expired = expiry.get_or_insert_with(|| Box::pin(timer.clone().expired()));
+        let error = ready!(expired.as_mut().poll(cx));
         *expiry = None;
         Poll::Ready(Some(Err(error)))
     }

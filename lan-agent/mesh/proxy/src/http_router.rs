@@ -32,6 +32,7 @@ use crate::{
     http_body::{StreamTimer, TimedBody},
     http_exchange::{AwaitedResponse, HttpUpstream, RequestLease},
     http_headers as headers,
+    pool_cache::CachedPool,
     usage::Outcome,
 };
 
@@ -75,20 +76,12 @@ pub(crate) async fn send(
     if let Some(protocol) = origin.upgrade {
         headers::set_upgrade(&mut head.headers, protocol.clone());
     }
-    let timer = StreamTimer::new(
-        route.definition.destination.idle_timeout,
-        route.request_timeout(),
-        origin.record.clone(),
-    );
+    let idle_timeout = route.definition.destination.idle_timeout;
+    let timer = StreamTimer::new(idle_timeout, route.request_timeout(), origin.record.clone());
     let awaited = AwaitedResponse::default();
-    let sending = send_with_retries(
-        target,
-        route,
-        head,
-        timer.request(body),
-        upstream.connect_timeout(split),
-        &awaited,
-    );
+    let connect_timeout = upstream.connect_timeout(split);
+    let sending =
+        send_with_retries(target, route, head, timer.request(body), connect_timeout, &awaited);
     let outcome = timer.limit(sending).await;
     awaited.end(Outcome::Failed);
     // A client of an ingress gateway can send any name, which must not create a meter.

@@ -164,10 +164,8 @@ impl<P: HttpPort> Session<P> {
     ) -> Result<Response<ResponseBody>, Rejection> {
         let (mut head, body) = request.into_parts();
         if head.method == Method::CONNECT {
-            return Err(Rejection(
-                StatusCode::METHOD_NOT_ALLOWED,
-                "CONNECT is not supported".into(),
-            ));
+            let text = "CONNECT is not supported".to_owned();
+            return Err(Rejection(StatusCode::METHOD_NOT_ALLOWED, text));
         }
         if headers::has_other_coding(&head.headers) {
             return Err(Rejection(StatusCode::NOT_IMPLEMENTED, OTHER_CODING.to_owned()));

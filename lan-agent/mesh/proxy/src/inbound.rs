@@ -85,13 +85,11 @@ impl Inbound {
     async fn admit(&self, mut socket: Socket) -> Result<Admitted, ConnectionError> {
         let record = socket.record.clone();
         let confirmation = std::mem::take(&mut socket.confirmation);
+        let failed = |error: std::io::Error| ConnectionError::Handshake(error.to_string());
         let handshake = async {
             if !self.pool.has_available() {
                 // A mesh gateway can only turn to another instance before the handshake.
-                socket
-                    .peek()
-                    .await
-                    .map_err(|error| ConnectionError::Handshake(error.to_string()))?;
+                socket.peek().await.map_err(failed)?;
                 self.connect().await?;
             }
             let accepted = self.credentials.get().await.accept(socket.reading_ahead()).await?;
@@ -116,7 +114,7 @@ impl Inbound {
             };
             let written =
                 async { client.write_u8(admission as u8).await.and(client.flush().await) };
-            written.await.map_err(|error| ConnectionError::Handshake(error.to_string()))?;
+            written.await.map_err(failed)?;
         }
         let (server, member) = outcome?;
         Ok(Admitted { source, client: Box::new(client), server, member })
@@ -128,9 +126,8 @@ impl Inbound {
             let Some(connector) = &self.connector else {
                 return Ok(Box::new(socket) as Box<dyn IoStream>);
             };
-            Ok(Box::new(
-                connector.connect(&member.endpoint.addr.host, socket.reading_ahead()).await?,
-            ))
+            let host = &member.endpoint.addr.host;
+            Ok(Box::new(connector.connect(host, socket.reading_ahead()).await?))
         };
         self.pool.dial(self.connect_timeout, attempt).await
     }

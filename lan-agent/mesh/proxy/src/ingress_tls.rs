@@ -70,10 +70,8 @@ impl TlsPort {
         let confirmation = std::mem::take(&mut socket.confirmation);
         let handshake =
             Box::pin(async { self.tls.get().await.accept(socket.reading_ahead()).await });
-        let mut socket = match timeout(HANDSHAKE_TIMEOUT, handshake)
-            .await
-            .unwrap_or_else(|it| Err(it.into()))
-        {
+        let accepted = timeout(HANDSHAKE_TIMEOUT, handshake).await;
+        let mut socket = match accepted.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(stream) => Socket::wrap(stream),
             Err(error) => return debug!(%client, %error, "connection ended during the handshake"),
         };

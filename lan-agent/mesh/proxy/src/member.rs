@@ -116,11 +116,8 @@ impl Member {
     /// Avoids the member until an attempt succeeds after all.
     pub(crate) fn record_slow(&self) {
         *self.failed_at.lock() = Some(Instant::now());
-        self.context
-            .metrics
-            .failed_attempts
-            .with([&self.endpoint.service, SLOW_REASON])
-            .increment(1);
+        let service = &self.endpoint.service;
+        self.context.metrics.failed_attempts.with([service, SLOW_REASON]).increment(1);
     }
 
     pub(crate) fn record_success(&self) {
@@ -129,18 +126,13 @@ impl Member {
 
     pub(crate) fn record_failure(&self, error: &ConnectionError) {
         *self.failed_at.lock() = Some(Instant::now());
-        self.count_failed_attempt();
+        self.meter.count(Outcome::Failed);
         let Endpoint { service, dc, addr, .. } = &self.endpoint;
         let reason = error.reason();
         self.context.metrics.failed_attempts.with([service, reason]).increment(1);
         if self.context.should_warn(&format!("{service} {addr} {reason}")) {
             warn!(service, dc, %addr, %error, "could not connect to an instance");
         }
-    }
-
-    /// Counts an attempt to connect that has failed or timed out.
-    pub(crate) fn count_failed_attempt(&self) {
-        self.meter.count(Outcome::Failed);
     }
 
     pub(crate) fn has_left(&self) -> bool {

@@ -37,7 +37,7 @@ use crate::{
     listener::handler,
     member::Member,
     pool::{CONNECT_TIMEOUT, Pool},
-    pool_cache::PoolCache,
+    pool_cache::{CachedPool, PoolCache},
     registration,
     socket::Socket,
     usage::Flow,
@@ -139,22 +139,18 @@ impl MeshGateway {
         let hello = socket.take_peeked();
         let dialing = Box::pin(pool.dial(CONNECT_TIMEOUT, |member| greet(member, &hello)));
         let dialed = dialing.await.inspect_err(|error| socket.record.set(FAILURE, error.reason()));
-        match (dialed, &next) {
-            (Ok((server, member)), _) => {
+        match dialed {
+            Ok((server, member)) => {
                 drop(hello);
                 socket.record.set(INSTANCE, &member.endpoint.addr);
                 member.lease().forward(socket, server).await;
             }
             // Names that clients make up must not become labels of metrics.
-            (Err(_), _) if !pool.was_ever_filled() => {
-                self.context.record_unknown_name(&name, client)
-            }
-            (Err(error), NextHop::Service(query)) => {
-                self.context.record_failure(&query.name, client, &error)
-            }
-            (Err(error), NextHop::Datacenter(_)) => {
-                self.context.record_failure(KIND, client, &error)
-            }
+            Err(_) if !pool.was_ever_filled() => self.context.record_unknown_name(&name, client),
+            Err(error) => match &next {
+                NextHop::Service(query) => self.context.record_failure(&query.name, client, &error),
+                NextHop::Datacenter(_) => self.context.record_failure(KIND, client, &error),
+            },
         }
     }
 

@@ -38,7 +38,8 @@ use crate::{
     context::Context,
     error::ConnectionError,
     member::Member,
-    usage::Flow,
+    pool_cache::CachedPool,
+    usage::{Flow, Outcome},
 };
 
 /// Default time for all attempts of a connection.
@@ -87,16 +88,6 @@ impl Pool {
         watch: impl Fn() -> Watched<Endpoints> + Send + Sync + 'static,
     ) {
         self.standby = Some(Standby { watch: Box::new(watch), endpoints: OnceLock::new() });
-    }
-
-    /// Tells whether the pool has ever had a member.
-    pub(crate) fn was_ever_filled(&self) -> bool {
-        self.members.current().is_some_and(|members| members.was_ever_filled)
-    }
-
-    /// Returns `false` until the first lookup has answered.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.members.current().is_some_and(|members| members.weighted.is_empty())
     }
 
     /// Tells whether there is a member that has not failed recently.
@@ -168,7 +159,7 @@ impl Pool {
                 None => {
                     next.inspect(|member| member.record_slow());
                     if delayed == deadline {
-                        unfinished.iter().for_each(|member| member.count_failed_attempt());
+                        unfinished.iter().for_each(|member| member.meter.count(Outcome::Failed));
                         return Err(ConnectionError::Timeout(timeout));
                     }
                 }
@@ -205,6 +196,18 @@ impl Pool {
         });
         balancer::select(&candidates.collect::<Vec<_>>(), self.ticket.fetch_add(1, Relaxed))
             .cloned()
+    }
+}
+
+impl CachedPool for Pool {
+    /// Tells whether the pool has ever had a member.
+    fn was_ever_filled(&self) -> bool {
+        self.members.current().is_some_and(|members| members.was_ever_filled)
+    }
+
+    /// Returns `false` until the first lookup has answered.
+    fn is_empty(&self) -> bool {
+        self.members.current().is_some_and(|members| members.weighted.is_empty())
     }
 }
 

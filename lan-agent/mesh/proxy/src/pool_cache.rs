@@ -10,8 +10,6 @@ use host::metrics::count_overflow;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::pool::Pool;
-
 /// All pools of a gateway.
 pub(crate) const POOLS_MAX: usize = 1024;
 
@@ -68,15 +66,5 @@ impl<K: Ord + Clone, V: CachedPool> PoolCache<K, V> {
         let value = create();
         pools.insert(key.clone(), (value.clone(), now));
         Some(value)
-    }
-}
-
-impl CachedPool for Pool {
-    fn was_ever_filled(&self) -> bool {
-        Pool::was_ever_filled(self)
-    }
-
-    fn is_empty(&self) -> bool {
-        Pool::is_empty(self)
     }
 }

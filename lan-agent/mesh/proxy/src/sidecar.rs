@@ -229,12 +229,8 @@ async fn find_sidecar(context: &Context, service: String) -> Result<String, Prox
     let mut agent = context.connection.another();
     let mut logged = None;
     loop {
-        let request = ApiRequest {
-            method: Method::GET,
-            path: "/v1/agent/services",
-            query: &[],
-            body: Bytes::new(),
-        };
+        let path = "/v1/agent/services";
+        let request = ApiRequest { method: Method::GET, path, query: &[], body: Bytes::new() };
         let response = agent.send(request, FIND_TIMEOUT).await;
         match response.and_then(|response| sidecars_of(response.json()?, &service)) {
             Ok(mut proxies) if proxies.len() == 1 => return Ok(proxies.remove(0)),

@@ -99,11 +99,8 @@ impl Source {
             is_gateway: false,
             subset: String::new(),
         });
-        Pool::new(
-            &self.context,
-            flow,
-            Watched::fixed(endpoint.map(|it| (it, 1)).into_iter().collect()),
-        )
+        let endpoints = endpoint.map(|endpoint| (endpoint, 1)).into_iter().collect();
+        Pool::new(&self.context, flow, Watched::fixed(endpoints))
     }
 
     pub(crate) fn upstream(&self, name: &str, endpoints: Watched<Endpoints>) -> Upstream {

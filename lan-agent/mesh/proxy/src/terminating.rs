@@ -87,10 +87,8 @@ pub(crate) async fn run(
                     continue;
                 };
                 let dot = if label.is_empty() { "" } else { "." };
-                services.insert(
-                    format!("{label}{dot}{}", link.service.to_lowercase()),
-                    inbound.clone(),
-                );
+                let name = format!("{label}{dot}{}", link.service.to_lowercase());
+                services.insert(name, inbound.clone());
                 linked.insert(key, inbound);
             }
         }

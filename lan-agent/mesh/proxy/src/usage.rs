@@ -205,11 +205,8 @@ impl Usage {
             if matches!(flow, Flow::Inbound(_)) {
                 report.inbound = Some(traffic);
             } else if let Ok(datacenter) = Datacenter::new(dc) {
-                report.upstreams.push(UpstreamTraffic {
-                    service: service.clone(),
-                    datacenter,
-                    traffic,
-                });
+                let service = service.clone();
+                report.upstreams.push(UpstreamTraffic { service, datacenter, traffic });
             }
         }
         reports.into_values().collect()
@@ -218,14 +215,8 @@ impl Usage {
     /// Removes the meters that no instance uses any more, and their metrics. An idle instance keeps its meter.
     fn remove_unused(&self, metrics: &ProxyMetrics) {
         let mut meters = self.0.lock();
-        let mut unused = Vec::new();
-        meters.retain(|key, meter| {
-            let is_used = Arc::strong_count(meter) > 1;
-            if !is_used {
-                unused.push(key.clone());
-            }
-            is_used
-        });
+        let unused = meters.extract_if(.., |_, meter| Arc::strong_count(meter) == 1);
+        let unused: Vec<MeterKey> = unused.map(|(key, _)| key).collect();
         if unused.is_empty() {
             return;
         }

@@ -159,10 +159,8 @@ fn health_lookup(read: &HealthRead) -> Result<CachedRead, RpcError> {
         target,
         ..Selection::default()
     };
-    Ok(lookup(
-        LookupSubject::Health { service: read.service.as_str().into(), passing: read.passing },
-        selection,
-    ))
+    let service = read.service.as_str().into();
+    Ok(lookup(LookupSubject::Health { service, passing: read.passing }, selection))
 }
 
 fn lookup(subject: LookupSubject, selection: Selection) -> CachedRead {

@@ -65,10 +65,8 @@ impl Bootstrap<'_> {
         clusters.extend(self.scrape_backend.map(|port| {
             static_cluster(PROMETHEUS_CLUSTER, address(([127, 0, 0, 1], port).into()))
         }));
-        clusters.extend(objects(
-            "envoy_extra_static_clusters_json",
-            &options.envoy_extra_static_clusters_json,
-        )?);
+        let extra = &options.envoy_extra_static_clusters_json;
+        clusters.extend(objects("envoy_extra_static_clusters_json", extra)?);
         // Without a timeout, Envoy is not ready before it has its configuration.
         let from_stream =
             json!({ "ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s" });
@@ -129,13 +127,11 @@ impl Bootstrap<'_> {
     }
 
     fn agent_cluster(&self) -> Value {
-        let mut cluster = static_cluster(
-            AGENT_CLUSTER,
-            match &self.agent {
-                AgentAddress::Tcp(addr) => address(*addr),
-                AgentAddress::Unix(path) => json!({ "pipe": { "path": path } }),
-            },
-        );
+        let agent = match &self.agent {
+            AgentAddress::Tcp(addr) => address(*addr),
+            AgentAddress::Unix(path) => json!({ "pipe": { "path": path } }),
+        };
+        let mut cluster = static_cluster(AGENT_CLUSTER, agent);
         let http2 = json!({ "connection_keepalive": { "interval": "30s", "timeout": "30s" } });
         let options = json!({ "explicit_http_config": { "http2_protocol_options": http2 } });
         let options = extension("upstreams.http.v3.HttpProtocolOptions", options);
@@ -255,10 +251,8 @@ impl Bootstrap<'_> {
                 continue;
             }
             let expanded = self.expand(url).context(key)?;
-            let address = match (
-                expanded.strip_prefix("udp://").map(str::parse),
-                expanded.strip_prefix("unix://"),
-            ) {
+            let udp = expanded.strip_prefix("udp://").map(str::parse);
+            let address = match (udp, expanded.strip_prefix("unix://")) {
                 (Some(Ok(addr)), _) => address(addr),
                 (_, Some(path)) => json!({ "pipe": { "path": path } }),
                 _ => bail!("{key}: {url:?} is not of the form udp://IP:port or unix://path"),

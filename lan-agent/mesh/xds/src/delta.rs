@@ -131,11 +131,8 @@ impl DeltaStream {
         let mut empty = Snapshot::default();
         let removed = inbound(Listener);
         for name in inbound(Routes) {
-            empty.add(
-                &name,
-                &RouteConfiguration { name: name.clone(), ..Default::default() },
-                false,
-            );
+            let routes = RouteConfiguration { name, ..Default::default() };
+            empty.add(&routes.name, &routes, false);
         }
         let mut responses = Vec::from_iter(self.update(Routes, &empty));
         if !removed.is_empty() && !self.is_in_flight(Listener) {

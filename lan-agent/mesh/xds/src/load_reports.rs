@@ -13,7 +13,6 @@ use api::{
         mesh::{ReportCoverage, RequestCounts, Traffic, TrafficReport},
     },
 };
-use tokio::time::timeout;
 use tonic::{Status, Streaming};
 use tracing::debug;
 
@@ -24,7 +23,7 @@ use crate::{
     failure_table::{Destination, Failures},
     messages::{ClusterStats, LoadStatsRequest, LoadStatsResponse, UpstreamLocalityStats},
     proxies::{Proxies, ProxyClient},
-    session::{Responses, START_TIMEOUT, has_key},
+    session::{Responses, first_request, has_key},
 };
 
 /// As for the built-in proxy.
@@ -36,10 +35,7 @@ pub(crate) async fn serve(
     mut requests: Streaming<LoadStatsRequest>,
     responses: Responses<LoadStatsResponse>,
 ) -> Result<(), Status> {
-    let first = timeout(START_TIMEOUT, requests.message()).await;
-    let Some(first) = first.map_err(|_| Status::deadline_exceeded("no request"))?? else {
-        return Ok(());
-    };
+    let Some(first) = first_request(&mut requests).await? else { return Ok(()) };
     let node = first.node.unwrap_or_default();
     let logs_failures = has_key(&node, FAILURE_LOGS_KEY);
     let client = ProxyClient { id: node.id, token };
@@ -125,12 +121,8 @@ fn ended_requests(stats: &UpstreamLocalityStats, is_http: bool) -> RequestCounts
     } else {
         (stats.total_issued_requests.saturating_sub(errors), ReportCoverage::Connections)
     };
-    RequestCounts {
-        requests: successes.saturating_add(errors),
-        errors,
-        coverage,
-        ..Default::default()
-    }
+    let requests = successes.saturating_add(errors);
+    RequestCounts { requests, errors, coverage, ..Default::default() }
 }
 
 #[cfg(test)]

@@ -50,14 +50,11 @@ pub(crate) async fn serve(
     mut requests: Streaming<DeltaDiscoveryRequest>,
     responses: Responses<DeltaDiscoveryResponse>,
 ) -> Result<(), Status> {
-    let first = timeout(START_TIMEOUT, requests.message()).await;
-    let Some(first) = first.map_err(|_| Status::deadline_exceeded("no request"))?? else {
-        return Ok(());
-    };
+    let Some(first) = first_request(&mut requests).await? else { return Ok(()) };
     let mut stream = DeltaStream::default();
     let node = first.node.clone().unwrap_or_default();
     stream.handle(first);
-    let served = configure(&proxies, token, node, &mut stream, (&mut requests, &responses)).await;
+    let served = configure(&proxies, token, node, &mut stream, &mut requests, &responses).await;
     if served.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
         let lock_out = async {
             while stream.len() <= NAMES_MAX {
@@ -78,10 +75,8 @@ async fn configure(
     token: Secret,
     node: Node,
     stream: &mut DeltaStream,
-    (requests, responses): (
-        &mut Streaming<DeltaDiscoveryRequest>,
-        &Responses<DeltaDiscoveryResponse>,
-    ),
+    requests: &mut Streaming<DeltaDiscoveryRequest>,
+    responses: &Responses<DeltaDiscoveryResponse>,
 ) -> Result<(), Status> {
     let client = ProxyClient { id: node.id.clone(), token };
     let proxy = proxies.authorize(&client).await?;
@@ -103,10 +98,8 @@ async fn configure(
         if let Some(config) = configs.observe() {
             for response in session.update(&config)? {
                 proxies.metrics.updates.increment(1);
-                responses
-                    .send(Ok(response))
-                    .await
-                    .map_err(|_| Status::cancelled("the client is gone"))?;
+                let sent = responses.send(Ok(response)).await;
+                sent.map_err(|_| Status::cancelled("the client is gone"))?;
             }
         }
         tokio::select! {
@@ -119,6 +112,12 @@ async fn configure(
             _ = checks.tick() => session.stream.retry_rejected(),
         }
     }
+}
+
+/// Returns `None` if the client has ended the stream without a request.
+pub(crate) async fn first_request<T>(requests: &mut Streaming<T>) -> Result<Option<T>, Status> {
+    let first = timeout(START_TIMEOUT, requests.message()).await;
+    first.map_err(|_| Status::deadline_exceeded("no request"))?
 }
 
 /// Returns whether the bootstrap file of an Envoy has set a key in its metadata.

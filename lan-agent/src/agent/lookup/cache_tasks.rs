@@ -62,10 +62,9 @@ pub(super) fn start_refresh(agent: &Arc<Agent>, entry: &Arc<CacheEntry>) {
 
 /// Refreshes an entry until the cache ends the refresh or the agent stops.
 async fn refresh(agent: Arc<Agent>, entry: Arc<CacheEntry>, ended: CancellationToken) {
-    let stop = agent.stopping().clone();
     tokio::select! {
         biased;
-        () = stop.cancelled() => {}
+        () = agent.stopping().cancelled() => {}
         () = ended.cancelled() => entry.end_refresh(last_certain_ms(&agent)),
         () = refresh_loop(&agent, &entry) => {}
     }

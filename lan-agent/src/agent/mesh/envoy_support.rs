@@ -28,8 +28,8 @@ impl GrpcPorts {
         let [plaintext, tls] = self.numbers();
         let port =
             self.tls.or(self.plaintext).map(i32::from).or(self.has_socket.then_some(CLOSED))?;
-        let mut supported_proxies = BTreeMap::new();
-        supported_proxies.insert("envoy".to_owned(), ENVOY_VERSIONS.map(str::to_owned).into());
+        let versions = ENVOY_VERSIONS.map(str::to_owned).into();
+        let supported_proxies = BTreeMap::from([("envoy".to_owned(), versions)]);
         Some(EnvoySupport { supported_proxies, port, ports: EnvoyPorts { plaintext, tls } })
     }
 }

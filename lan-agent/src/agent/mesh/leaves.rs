@@ -78,7 +78,7 @@ impl Agent {
         let ids =
             roots.as_ref().ok().and_then(|it| serde_json::from_slice::<RootIds>(&it.body).ok());
         self.follow_ingress_hosts(&key).await;
-        let now = Timestamp(wall_clock_ms());
+        let now = wall_clock();
         let valid = {
             let mut leaves = self.leaves.leaves.lock();
             let known = leaves.get_mut(&key).filter(|(leaf, _)| now < leaf.expires);
@@ -164,7 +164,7 @@ impl Agent {
         signed: Result<(LeafGrant, MeshKey), RpcError>,
     ) -> Result<Leaf, RpcError> {
         let service = key.0.clone();
-        let now = wall_clock_ms();
+        let now = wall_clock();
         let is_ingress = self.local.read(|state| {
             state
                 .services()
@@ -173,7 +173,7 @@ impl Agent {
         let mut leaves = self.leaves.leaves.lock();
         let (grant, private) = signed.inspect_err(|error| {
             if let Some((leaf, _)) = leaves.get(&key) {
-                let valid_minutes = leaf.expires.0.saturating_sub(now) / 60_000;
+                let valid_minutes = leaf.expires.0.saturating_sub(now.0) / 60_000;
                 warn!(%service, valid_minutes, %error, "could not renew a leaf certificate");
                 self.metrics.leaf_renewals_failed.increment(1);
             }
@@ -182,8 +182,8 @@ impl Agent {
             }
         })?;
         let before = leaves.remove(&key);
-        make_room(&mut leaves, Timestamp(now));
-        let index = now.max(before.as_ref().map_or(0, |(leaf, _)| leaf.index + 1));
+        make_room(&mut leaves, now);
+        let index = now.0.max(before.as_ref().map_or(0, |(leaf, _)| leaf.index + 1));
         let certificate = Arc::new(describe(&service, &grant, &private, index)?);
         let host_names = Some(grant.host_names.clone()).filter(|it| is_ingress || !it.is_empty());
         let leaf = Leaf { index, certificate, expires: grant.validity.expires, host_names };
@@ -196,9 +196,8 @@ impl Agent {
 }
 
 /// Certificates expire by the wall clock, which also advances while the machine is suspended.
-fn wall_clock_ms() -> u64 {
-    let now = certs::store::WallClock::System.now();
-    u64::try_from(now.unix_timestamp_nanos() / 1_000_000).unwrap_or_default()
+fn wall_clock() -> Timestamp {
+    Timestamp::of(certs::store::WallClock::System.now())
 }
 
 fn describe(

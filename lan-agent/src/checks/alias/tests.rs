@@ -48,7 +48,7 @@ fn evaluate_checks(checks: &[HealthCheck]) -> CheckResult {
         token: Secret::default(),
         seed: 1,
     };
-    alias.evaluate(Some(&checks.iter().cloned().map(Arc::new).collect::<Vec<_>>()))
+    alias.evaluate(Some(checks))
 }
 
 #[test]

@@ -98,15 +98,12 @@ impl DockerClient {
         let path = format!("/containers/{container}/exec");
         let reply = self.send(Method::POST, &path, action.to_string()).await?;
         let refused = "prepare the program";
-        let created: CreatedExec = match reply.head.status {
-            StatusCode::NOT_FOUND => return Err(DockerError::NoContainer(container.to_owned())),
-            StatusCode::CONFLICT => {
-                return Err(DockerError::ContainerNotRunning(container.to_owned()));
-            }
-            StatusCode::CREATED => parse_reply(refused, reply).await?,
-            _ => return Err(error_from_reply(refused, reply).await),
-        };
-        Ok(created.id)
+        match reply.head.status {
+            StatusCode::CREATED => Ok(parse_reply::<CreatedExec>(refused, reply).await?.id),
+            StatusCode::NOT_FOUND => Err(DockerError::NoContainer(container.to_owned())),
+            StatusCode::CONFLICT => Err(DockerError::ContainerNotRunning(container.to_owned())),
+            _ => Err(error_from_reply(refused, reply).await),
+        }
     }
 
     /// Starts a program. The body of the reply is its output.
@@ -193,10 +190,9 @@ async fn error_from_reply(action: &'static str, mut reply: HttpReply) -> DockerE
         Err(ExchangeError::TooLong) => Bytes::from_static(b"the reason is too long"),
         Err(error) => return error.into(),
     };
-    let message = serde_json::from_slice::<Value>(&body).ok();
-    let message = message.as_ref().and_then(|value| value["message"].as_str());
-    let message = message.map(str::to_owned);
-    let message = message.unwrap_or_else(|| String::from_utf8_lossy(&body).trim().to_owned());
+    let document: Value = serde_json::from_slice(&body).unwrap_or_default();
+    let text = String::from_utf8_lossy(&body);
+    let message = document["message"].as_str().unwrap_or(text.trim()).to_owned();
     DockerError::RequestFailed { action, status, message }
 }
 

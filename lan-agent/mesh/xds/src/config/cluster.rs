@@ -137,12 +137,8 @@ impl Builder<'_> {
                 vec![addrs.map(|addr| ((addr, own.clone()), (1, String::new()))).collect()]
             }
             HostSource::Local(LocalTarget::Socket(path)) => {
-                return vec![vec![Host {
-                    address: pipe_address(path, 0),
-                    peer: own,
-                    weight: 1,
-                    name: String::new(),
-                }]];
+                let address = pipe_address(path, 0);
+                return vec![vec![Host { address, peer: own, weight: 1, name: String::new() }]];
             }
         };
         self.distinct_hosts(priorities)
@@ -217,10 +213,7 @@ impl Builder<'_> {
             eds_cluster_config: Some(EdsClusterConfig { eds_config: from_stream() }),
             connect_timeout: Some(duration(plan.connect_timeout)),
             circuit_breakers: Some(circuit_breakers(plan.limits.as_ref())),
-            outlier_detection: Some(outlier_detection(
-                plan.passive_health_check.as_ref(),
-                plan.protocol,
-            )),
+            outlier_detection: Some(outlier_detection(plan)),
             common_lb_config: Some(CommonLbConfig {
                 // With 0, Envoy would try no instance at all if it avoids all of them.
                 healthy_panic_threshold: Some(Percent { value: 1.0 }),
@@ -239,24 +232,13 @@ impl Builder<'_> {
             Security::Plain => {}
             Security::External(link) => cluster.transport_socket = tls::external_client(link),
             Security::Mesh(usual) => {
+                let policy = &self.mesh.outgoing;
                 let socket = |peer| {
-                    tls::client(
-                        self.service,
-                        peer,
-                        self.trust_domain,
-                        plan.protocol,
-                        &self.mesh.outgoing,
-                    )
+                    tls::client(self.service, peer, self.trust_domain, plan.protocol, policy)
                 };
                 let peers = self.proxy.peers.entry(name.to_owned()).or_default();
-                peers.extend(
-                    hosts
-                        .iter()
-                        .flatten()
-                        .map(|host| &host.peer)
-                        .filter(|peer| *peer != usual)
-                        .cloned(),
-                );
+                let current = hosts.iter().flatten().map(|host| &host.peer);
+                peers.extend(current.filter(|peer| *peer != usual).cloned());
                 cluster.transport_socket = socket(usual);
                 cluster.transport_socket_matches.extend(peers.iter().map(|peer| {
                     TransportSocketMatch {
@@ -301,10 +283,8 @@ fn circuit_breakers(configured: Option<&Limits>) -> CircuitBreakers {
 }
 
 /// Responses with errors only count if the upstream has a `passive_health_check`.
-fn outlier_detection(
-    configured: Option<&PassiveHealthCheck>,
-    protocol: Protocol,
-) -> OutlierDetection {
+fn outlier_detection(plan: &ClusterPlan) -> OutlierDetection {
+    let configured = plan.passive_health_check.as_ref();
     let none = PassiveHealthCheck::default();
     let check = configured.unwrap_or(&none);
     let enforcing = if configured.is_some() { 100 } else { 0 };
@@ -321,7 +301,7 @@ fn outlier_detection(
         split_external_local_origin_errors: true,
         // Requests that time out count, too. For them, the number is the same as with Consul.
         consecutive_local_origin_failure: count(check.max_failures)
-            .or(Some(if protocol.is_http() { 5 } else { 2 })),
+            .or(Some(if plan.protocol.is_http() { 5 } else { 2 })),
         enforcing_success_rate: Some(0),
         enforcing_local_origin_success_rate: Some(0),
     }

@@ -57,12 +57,10 @@ pub(super) fn assignment(
     // Load reports repeat the locality, and so tell whether they count requests or connections.
     let sub_zone = if protocol.is_http() { HTTP_SUB_ZONE } else { "" };
     let priorities = priorities.into_iter().filter(|hosts| !hosts.is_empty());
+    let endpoints = priorities.zip(0..).flat_map(|(hosts, at)| localities(hosts, at, sub_zone));
     ClusterLoadAssignment {
         cluster_name: cluster.to_owned(),
-        endpoints: priorities
-            .zip(0..)
-            .flat_map(|(hosts, at)| localities(hosts, at, sub_zone))
-            .collect(),
+        endpoints: endpoints.collect(),
         policy: Some(AssignmentPolicy { overprovisioning_factor: Some(OVERPROVISIONING) }),
     }
 }
@@ -91,14 +89,11 @@ pub(super) fn add_relay(snapshot: &mut Snapshot, addr: SocketAddr) {
         max_requests: unlimited,
         max_retries: None,
     };
+    let assignment = ClusterLoadAssignment { cluster_name: name.clone(), endpoints, policy: None };
     let cluster = Cluster {
         name: name.clone(),
         connect_timeout: Some(duration(RELAY_TIMEOUT)),
-        load_assignment: Some(ClusterLoadAssignment {
-            cluster_name: name.clone(),
-            endpoints,
-            policy: None,
-        }),
+        load_assignment: Some(assignment),
         circuit_breakers: Some(CircuitBreakers { thresholds: vec![thresholds] }),
         ..Cluster::default()
     };

@@ -84,17 +84,12 @@ impl Builder<'_> {
             retry_policy: Some(route::retry_policy(&Default::default())),
             ..RouteAction::default()
         };
-        let mut host = route::only_host(
-            inbound.name,
-            vec![route::direct(&HttpMatch::default(), inbound.cluster, action)],
-        );
+        let to_service = route::direct(&HttpMatch::default(), inbound.cluster, action);
+        let mut host = route::only_host(inbound.name, vec![to_service]);
         let intentions = pack(&HttpRbacPerRoute { rbac: Some(HttpRbac { rules: Some(rules) }) });
         host.typed_per_filter_config.extend(intentions.map(|it| (RBAC_FILTER.to_owned(), it)));
-        self.config.snapshot.add(
-            inbound.name,
-            &route::configuration(inbound.name, vec![host]),
-            false,
-        );
+        let routes = route::configuration(inbound.name, vec![host]);
+        self.config.snapshot.add(inbound.name, &routes, false);
         let mut http = HttpConnectionManager {
             // Intentions must see `/admin` in `/public/../admin`.
             normalize_path: Some(!self.mesh.keeps_paths),

@@ -52,12 +52,9 @@ impl Builder<'_> {
             }
             None => tls::leaf_name(self.service),
         };
+        let protocols = wanted.served.protocols();
         FilterChain {
-            transport_socket: tls::public_server(
-                secret,
-                &settings.policy,
-                wanted.served.protocols(),
-            ),
+            transport_socket: tls::public_server(secret, &settings.policy, protocols),
             transport_socket_connect_timeout: Some(duration(HEAD_TIMEOUT)),
             ..plain
         }
@@ -127,9 +124,7 @@ impl Builder<'_> {
         let own_mode = self.settings.registration.proxy.layer.gateway_mode;
         let settings =
             self.defaults.upstream(service, own.unwrap_or(&UpstreamOptions::default()), own_mode);
-        self.service_upstream(
-            &ChainQuery { service: service.to_owned(), dc: None, protocol },
-            &settings,
-        )
+        let query = ChainQuery { service: service.to_owned(), dc: None, protocol };
+        self.service_upstream(&query, &settings)
     }
 }

@@ -65,11 +65,8 @@ impl Builder<'_> {
 
     /// Returns the configured access log, and the log for the failures of a filter.
     fn filter_logs(&self, failures: FailureLog) -> Vec<AccessLog> {
-        self.access_logs
-            .iter()
-            .map(access_log::of_filter)
-            .chain(self.failure_log(failures))
-            .collect()
+        let configured = self.access_logs.iter().map(access_log::of_filter);
+        configured.chain(self.failure_log(failures)).collect()
     }
 
     fn failure_log(&self, log: FailureLog) -> Option<AccessLog> {

@@ -40,10 +40,8 @@ impl Builder<'_> {
         for service in services.iter().flat_map(|services| services.iter()) {
             for (label, query) in subsets.lookups(Subject::Mesh, service) {
                 let name = server_name(&label, service, self.dc, self.trust_domain);
-                self.add_transit_cluster(
-                    &name,
-                    HostSource::Lookup(query, self.routing(None, SubsetNames::default())),
-                );
+                let source = HostSource::Lookup(query, self.routing(None, SubsetNames::default()));
+                self.add_transit_cluster(&name, source);
             }
         }
     }

@@ -137,10 +137,7 @@ pub(super) fn retry_policy(destination: &RouteDestination) -> RetryPolicy {
         }),
         retry_host_predicate: vec![other_host],
         host_selection_retry_max_attempts: 3,
-        retriable_status_codes: retry_on_status_codes
-            .iter()
-            .map(|status| (*status).into())
-            .collect(),
+        retriable_status_codes: retry_on_status_codes.iter().copied().map(u32::from).collect(),
     }
 }
 
@@ -148,10 +145,8 @@ pub(super) fn retry_policy(destination: &RouteDestination) -> RetryPolicy {
 fn hash_policy(policy: &HashInput) -> Option<HashPolicy> {
     let mut hash = HashPolicy { terminal: policy.terminal, ..HashPolicy::default() };
     if policy.source_ip {
-        return Some(HashPolicy {
-            connection_properties: Some(HashConnection { source_ip: true }),
-            ..hash
-        });
+        hash.connection_properties = Some(HashConnection { source_ip: true });
+        return Some(hash);
     }
     let name = policy.field_value.clone();
     if name.is_empty() || name.contains(char::is_control) {

@@ -43,16 +43,13 @@ impl Builder<'_> {
         let resolved = resolved?;
         let route = resolved.routes.first()?;
         let split = route.splits.first()?;
+        let own_timeout = self.settings.options.connect_timeout;
         let mut chains = Vec::new();
         for (label, query) in subsets.lookups(Subject::Plain, service) {
             let source = HostSource::Lookup(query, self.routing(None, SubsetNames::default()));
             let plan = ClusterPlan {
                 protocol,
-                connect_timeout: self
-                    .settings
-                    .options
-                    .connect_timeout
-                    .unwrap_or(split.target.connect_timeout),
+                connect_timeout: own_timeout.unwrap_or(split.target.connect_timeout),
                 ..ClusterPlan::new(source, Security::External(link.clone()))
             };
             let server_name = Peer::new(service, self.dc, &label).server_name(self.trust_domain);

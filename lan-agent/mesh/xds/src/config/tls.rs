@@ -85,13 +85,13 @@ pub(super) fn leaf_secret(service: &str, leaf: &Leaf) -> Secret {
 }
 
 /// Envoy reads the files, and again when one is replaced by renaming.
-pub(super) fn file_secret((certificate, key): &(String, String)) -> Secret {
-    let files = TlsCertificate { certificate_chain: file(certificate), private_key: file(key) };
-    Secret {
-        name: format!("file:{certificate}"),
-        tls_certificate: Some(files),
-        ..Secret::default()
-    }
+pub(super) fn file_secret(files: &(String, String)) -> Secret {
+    let tls_certificate = Some(certificate_files(files));
+    Secret { name: format!("file:{}", files.0), tls_certificate, ..Secret::default() }
+}
+
+fn certificate_files((certificate, key): &(String, String)) -> TlsCertificate {
+    TlsCertificate { certificate_chain: file(certificate), private_key: file(key) }
 }
 
 /// Accepts clients without a certificate.
@@ -134,15 +134,14 @@ pub(super) fn client(
     protocol: Protocol,
     policy: &TlsPolicy,
 ) -> Option<TransportSocket> {
-    let mut context = mesh_context(
-        source,
-        vec![identities(&spellings::pattern(&peer.service), Some(&peer.dc))],
-        policy,
-    );
-    context.alpn_protocols.extend(protocol.is_http2().then(|| "h2".to_owned()));
-    context
-        .alpn_protocols
-        .extend((!protocol.is_http() && !peer.is_native).then(|| source_hint(source)));
+    let identity = identities(&spellings::pattern(&peer.service), Some(&peer.dc));
+    let mut context = mesh_context(source, vec![identity], policy);
+    if protocol.is_http2() {
+        context.alpn_protocols.push("h2".to_owned());
+    }
+    if !protocol.is_http() && !peer.is_native {
+        context.alpn_protocols.push(source_hint(source));
+    }
     let sni = Some(peer.server_name(trust_domain)).filter(|it| is_server_name(it));
     socket(&UpstreamTlsContext { common_tls_context: Some(context), sni: sni.unwrap_or_default() })
 }
@@ -153,13 +152,9 @@ pub(super) fn external_client(link: &Link) -> Option<TransportSocket> {
         .server_name
         .iter()
         .map(|name| alternative_name(SanType::Dns, matcher::string(TextTest::Exact(name), false)));
-    let certificates = link.client_certificate.iter().map(|(certificate, key)| TlsCertificate {
-        certificate_chain: file(certificate),
-        private_key: file(key),
-    });
     let context = CommonTlsContext {
         tls_params: parameters(&TlsPolicy::default()),
-        tls_certificates: certificates.collect(),
+        tls_certificates: link.client_certificate.iter().map(certificate_files).collect(),
         validation_context: Some(CertificateValidationContext {
             trusted_ca: file(link.ca_file.as_ref()?),
             match_typed_subject_alt_names: names.collect(),

@@ -113,15 +113,12 @@ impl Builder<'_> {
         let routing =
             self.routing(settings.gateway_mode.or(target.mesh_gateway.mode), subset_names(split));
         let source = HostSource::Lookup(query.instances(split, &routing), routing);
+        let peer = Peer::new(&target.service, target.datacenter.as_str(), "");
         ClusterPlan {
             protocol: target.protocol,
             connect_timeout: settings.connect_timeout.unwrap_or(target.connect_timeout),
             load_balancer: LoadBalancer::of(split),
-            ..mesh_plan(
-                source,
-                Peer::new(&target.service, target.datacenter.as_str(), ""),
-                settings,
-            )
+            ..mesh_plan(source, peer, settings)
         }
     }
 }

@@ -248,7 +248,8 @@ impl AgentConfig {
 
     /// Returns whether accounts other than that of the agent need access to the data directory.
     pub fn data_dir_access(&self) -> DataDirAccess {
-        let sockets = self.addresses.all_http().filter_map(ListenAddress::socket_file);
+        let grpc = self.addresses.grpc.iter().chain(&self.addresses.grpc_tls);
+        let sockets = self.addresses.all_http().chain(grpc).filter_map(ListenAddress::socket_file);
         let log_file = self.log.file.as_ref().map(|file| &file.path);
         let mut paths = sockets.chain(log_file).chain(&self.pid_file);
         match &self.data_dir {

@@ -217,6 +217,10 @@ fn shared_files_in_the_data_directory_are_detected() {
         ("pid_file = \"/d/causeway.pid\"", DataDirAccess::AgentAndOthers),
         ("log_file = \"/d/causeway.log\"", DataDirAccess::AgentAndOthers),
         ("addresses { http = \"unix:///d/http.sock\" }", DataDirAccess::AgentAndOthers),
+        (
+            "ports { grpc = 8502 } addresses { grpc = \"unix:///d/grpc.sock\" }",
+            DataDirAccess::AgentAndOthers,
+        ),
     ] {
         assert_eq!(agent(&["-data-dir=/d"], body).data_dir_access(), access, "{body}");
     }

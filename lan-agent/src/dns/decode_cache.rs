@@ -37,11 +37,15 @@ impl DecodeCache {
         Answer { body, meta, .. }: Answer,
     ) -> Result<Arc<LookupRecords>, RpcError> {
         let key = (dc.cloned(), lookup.clone());
-        if let Some(cached) = self.0.get(&key).filter(|cached| same_bytes(&cached.body, &body)) {
+        let has_shares = meta.served.len() > 1;
+        if let Some(cached) = self.0.get(&key)
+            && same_bytes(&cached.body, &body)
+            && cached.found.instances.has_shares == has_shares
+        {
             return Ok(cached.found);
         }
         let mut records = LookupRecords::read(&lookup.subject, &body)?;
-        records.instances.has_shares = meta.served.len() > 1;
+        records.instances.has_shares = has_shares;
         let found = Arc::new(records);
         self.0.insert(key, DecodedBody { body, found: found.clone() });
         Ok(found)
@@ -76,6 +80,18 @@ mod tests {
         let one = |port: &u16| row(node("n1", "10.0.0.1"), service("", *port), &[]);
         let rows: Vec<_> = ports.iter().map(one).collect();
         primitives::msgpack::encode(&rows).unwrap().into()
+    }
+
+    #[test]
+    fn shares_follow_the_answer_although_the_body_is_equal() {
+        let cache = DecodeCache::default();
+        let has_shares = |served: &[&str]| {
+            let mut answer = Answer::plain(body(&[1]));
+            answer.meta.served = served.iter().map(|dc| dc.parse().unwrap()).collect();
+            cache.read(None, &lookup("web"), answer).unwrap().instances.has_shares
+        };
+        assert!(!has_shares(&["dc1"]));
+        assert!(has_shares(&["dc1", "dc2"]));
     }
 
     #[test]

@@ -76,7 +76,7 @@ fn consul_settings(
         ("Datacenter", json!(me.dc)),
         ("DevMode", own["dev"].clone()),
         ("EnableDebug", profile::is_enabled(own).into()),
-        ("EnableUI", false.into()),
+        ("EnableUI", own["ui"].is_object().into()),
         ("LeaveOnTerm", own["leave"]["on_terminate"].clone()),
         ("NodeID", json!(me.id)),
         ("NodeMeta", meta),

@@ -98,7 +98,7 @@ pub enum WanPoolError {
     },
     #[error("no node found with name {name:?}")]
     UnknownMember { name: String },
-    /// It would rejoin immediately.
+    /// The member is still alive, so it would rejoin immediately.
     #[error("{name} is alive; only a failed member can be forced to leave")]
     StillAlive { name: String },
     #[error("this server is shutting down")]

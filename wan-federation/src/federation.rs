@@ -465,7 +465,7 @@ impl Federation {
 
     /// Joins new servers of the LAN pool now.
     pub fn flood(&self) {
-        // If the task is overloaded, it does this soon anyway.
+        // If the inbox is full, the message can be dropped: the task also joins new servers periodically.
         let _ = self.0.inbox.try_send(Message::Flood);
     }
 

@@ -5,7 +5,7 @@
 //! its servers. The content of an envelope is opaque to this crate, so that datacenters with
 //! different versions can work together.
 //!
-//! No folder uses one further up.
+//! Each folder only uses the folders listed below it.
 //!
 //! ```text
 //! federation/   the handle, the task that owns everything below, and requests from other datacenters

@@ -12,8 +12,7 @@
 //! datacenters that it is sending requests to ([`crate::routing::activity`]). Its local peers report the
 //! others.
 //!
-//! Pure, with the previous state. The driver calls it after every change and at an interval,
-//! because silence causes no event.
+//! A pure state machine. The driver calls it after every change and at an interval, because silence causes no event.
 
 pub(crate) mod assignment;
 pub(crate) mod event_detector;

@@ -306,7 +306,7 @@ impl WanPool {
         if self.endpoint.datagram(&target, data.clone()).is_ok() {
             return;
         }
-        // A call can be longer, and opens a connection first.
+        // Send the packet as a call, which can carry more than a datagram and opens a connection if there is none.
         let endpoint = self.endpoint.clone();
         let deadline = Instant::now() + CALL_TIMEOUT;
         let request = LinkRequest { kind: GOSSIP_PACKET, deadline, body: data };
@@ -378,7 +378,7 @@ impl WanPool {
             }
         }
         self.by_addr = by_addr;
-        // New members are contacted immediately.
+        // Update the routes first, because new members are contacted as soon as they are published.
         self.route(&members);
         let engine = self.gossip.engine();
         self.state.removals.store(Arc::new(engine.removals().cloned().collect()));

@@ -1,5 +1,5 @@
-//! Decides which servers of another datacenter get a request, and whether it is sent at all. Only
-//! `table` and `state` are shared between tasks; the rest are functions of their values.
+//! Decides which servers of another datacenter get a request, and whether it is sent at all. `table` and `state`
+//! publish what requests read, `limiter` and `activity` count the requests in progress, and the other modules are pure.
 
 pub(crate) mod activity;
 pub mod breaker;

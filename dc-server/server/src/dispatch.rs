@@ -219,7 +219,7 @@ impl Dispatcher {
         let remote = remote.filter(|_| origin == Origin::Agent);
         let span = request.trace_id.span();
         let exported = RequestSpan::operation(&request, &origin);
-        // Boxed: it has some KiB, and each function that takes a future copies it.
+        // The future is boxed because it is several KiB large, and each function that takes it by value would copy it.
         let answer = Box::pin(self.answer(&request, origin)).instrument(span);
         let answer = exported.run(answer, SpanResult::of_operation).await;
         let mut answer =
@@ -271,7 +271,7 @@ impl Dispatcher {
             debug!(?route, ?origin, "routing request");
             self.metrics.count(&route);
 
-            // Boxed, unless this server answers: the futures of all requests would have room for these.
+            // The futures for other datacenters and mirrors are boxed. Inline, they would enlarge the future of every request.
             let outcome = match route {
                 Route::Datacenter(dc) if context.mirror == MirrorUse::Fallback => {
                     return Box::pin(self.forward_or_mirror(request, dc)).await;
@@ -307,7 +307,7 @@ impl Dispatcher {
                 leader_timeout = self.leader_timeout();
             }
             match origin {
-                // The sender decides on a retry.
+                // The server that forwarded the request decides whether to retry it.
                 Origin::Follower | Origin::Detour => return Err(attempts.final_error()),
                 Origin::Agent | Origin::Federation if leader_timeout.is_zero() => {
                     // A storage failure is a more precise reason than a missing leader.
@@ -317,14 +317,15 @@ impl Dispatcher {
                 Origin::Agent | Origin::Federation => {}
             }
 
-            // The leader may have been missing before this was detected.
+            // The leader may have been lost before this request noticed, so less of the timeout may be left.
             leader_timeout = leader_timeout.min(self.leader_timeout());
             let waited = wait_for_change(&mut leadership, leader_timeout.min(RETRY_INTERVAL)).await;
             leader_timeout = leader_timeout.saturating_sub(waited);
         }
     }
 
-    /// Waits for the answer of the leader until it is replaced or has lost its quorum: it may never answer.
+    /// Forwards a request to the leader. Stops waiting if the leader is replaced or loses its
+    /// quorum, because it may then never answer.
     async fn ask_leader(
         &self,
         request: &RpcRequest,
@@ -383,7 +384,7 @@ impl Dispatcher {
     fn route_context(&self, request: &RpcRequest, leader: &Option<RaftLeader>) -> RouteContext {
         RouteContext {
             leader: self.leader_status(leader),
-            // Reading it takes a lock, and few requests need it.
+            // Reading the time of the last contact takes a lock, and only requests with `max_stale` need it.
             last_contact: request
                 .max_stale
                 .map_or(Duration::ZERO, |_| self.context.raft.last_contact()),
@@ -454,7 +455,8 @@ impl Dispatcher {
     }
 }
 
-/// Returns how long it has waited. The caller decides again, whether or not the leadership has changed.
+/// Waits up to `limit` for a change of the leadership, and returns the time waited. The caller
+/// routes the request again in either case.
 async fn wait_for_change(
     leadership: &mut OrderedReceiver<LeadershipStatus>,
     limit: Duration,

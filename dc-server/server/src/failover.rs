@@ -205,7 +205,7 @@ impl Failover {
         let state = states.local.clone();
         let others = self.federation.iter().flat_map(Federation::datacenters).skip(1);
         let others = others.map(|(name, HealthVerdict { health, .. })| {
-            // The observations replace this, unless the mirror is too new for them.
+            // This state is a fallback: the observations override it, unless the mirror was created after the last observation.
             let age = self.mirrors.get(&name).and_then(|mirror| mirror.age()).unwrap_or_default();
             let mirror = MirrorState::of(age, health, self.mirrors.limits());
             DatacenterView { state: states.mirror(&name), name, health, mirror }

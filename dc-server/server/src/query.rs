@@ -70,7 +70,7 @@ use visibility::Visibility;
 /// 0.1 ms, and a write needs about ten rounds.
 const WOKEN_TURNS: usize = 8;
 
-/// What decides which results of a transaction are visible.
+/// The kinds of ACL resources that decide which results of a transaction are visible.
 const TXN_RESOURCES: [Resource; 3] = [Resource::Key, Resource::Node, Resource::Service];
 
 /// Size limit of the cache for one mirror, in bytes.
@@ -99,8 +99,7 @@ impl QueryEngine {
         Self::build(home, false, BodyCache::default())
     }
 
-    /// For the mirror of another datacenter. Its cache is smaller, because there may be many
-    /// mirrors.
+    /// Creates the engine for the mirror of another datacenter. Its cache is smaller, because there may be many mirrors.
     pub fn for_mirror(dc: Datacenter) -> Self {
         Self::build(dc, true, BodyCache::new(MIRROR_BODIES_LEN_MAX))
     }
@@ -146,7 +145,7 @@ impl QueryEngine {
             return self.answer(&state, operation, authorizer);
         }
         drop(state);
-        // Boxed: the futures of all reads would have room for this one.
+        // The future is boxed so that this rare path does not enlarge the future of every read.
         Box::pin(self.read_large(view, operation, authorizer)).await
     }
 
@@ -194,9 +193,9 @@ impl QueryEngine {
         Box::pin(self.encoder.run(EncodingQueue::Other, authorizer, check)).await
     }
 
-    /// Returns the minimum index of the next answer for a client that has one with `client_index`,
-    /// maybe from another server. 0 if the index does not depend on hidden records. The answer must be
-    /// read after this call, so that it is not older than its index.
+    /// Returns the minimum index of the next answer for a client whose last answer, possibly from
+    /// another server, had `client_index`. Returns 0 if the index does not depend on hidden
+    /// records. Read the answer after this call, so that it is not older than its index.
     pub fn index_min(
         &self,
         state: &CurrentState,

@@ -49,8 +49,8 @@ use crate::{
 /// noticed.
 const ACTIVE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The same while nothing changes. Still detects a late heartbeat long before its connection is
-/// considered dead.
+/// The interval for checking connections while nothing changes. It still detects a late heartbeat
+/// long before the connection is considered dead.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Timeout for requesting a row of the reachability matrix. Requests are repeated.

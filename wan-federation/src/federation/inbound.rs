@@ -168,8 +168,8 @@ impl InboundService {
         })
     }
 
-    /// Sends a message to the federation's task. Dropped if the task is overloaded: everything here
-    /// is repeated.
+    /// Sends a message to the federation's task. The message is dropped if the task is overloaded,
+    /// which is safe because gossip tolerates lost messages.
     fn post(&self, message: Message) {
         if self.inbox.try_send(message).is_err() {
             self.metrics.overflow.increment(1);

@@ -188,8 +188,8 @@ impl<'a> ForwardAttempt<'a> {
             }
 
             if self.envelope.blocking && began.elapsed() >= RETRIES_RENEWED_AFTER {
-                // The servers that failed earlier may have restarted by now, so only this failure
-                // still counts.
+                // The servers that failed earlier may have restarted by now, so they may be tried
+                // again, and only this failure still counts.
                 self.remaining.append(&mut failed);
                 self.attempts = 1;
                 self.failures = 1;

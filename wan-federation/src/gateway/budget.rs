@@ -20,8 +20,8 @@ const SOURCES_MAX: usize = 65_536;
 const BURST: f64 = 128.0;
 const RATE: f64 = 64.0;
 
-/// The same for all sources together. Reading an Initial packet takes at most 50 µs, so this is a
-/// fifth of a core.
+/// New flows for all sources together: burst, and rate per second. Reading an Initial packet takes
+/// at most 50 µs, so this rate costs a fifth of a core.
 const TOTAL_BURST: f64 = 4000.0;
 const TOTAL_RATE: f64 = 4000.0;
 
@@ -66,7 +66,8 @@ impl SourceBudgets {
         self.source(source).bucket.take(now).is_ok() && self.all.take(now).is_ok()
     }
 
-    /// A source with flows is always tracked, so that they end in the budget in which they began.
+    /// Returns the budget of a source, and creates it even beyond the limit on tracked sources. A
+    /// flow must be released from the same budget that it was counted in.
     pub(super) fn source(&mut self, source: TrafficSource) -> &mut SourceBudget {
         self.sources.entry(source).or_insert_with(|| SourceBudget {
             bucket: TokenBucket::new(RATE, BURST),

@@ -32,7 +32,7 @@ const EXPIRE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the host names of servers are resolved.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The same after a failure.
+/// How soon the host names are resolved again after a failed lookup.
 const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The timeout for one name.
@@ -289,8 +289,8 @@ async fn forward_replies(shared: Arc<GatewayShared>, socket: Arc<GatewaySocket>,
             return;
         }
         let mut buffer = shared.buffers.take();
-        // An error means that nobody listens there, and is reported once per datagram. The server
-        // may be back for the next one.
+        // An error is ignored: it means that nothing listens at the server's address, and is
+        // reported once per datagram. The server may be back for the next datagram.
         if socket.receive(&mut buffer).is_ok() {
             shared.forward_to_clients(flow, &buffer);
         }

@@ -293,7 +293,7 @@ impl Flows {
             return Err(DropReason::UnknownFlow);
         }
 
-        // Decrypting an Initial packet costs time.
+        // Apply the rate limit first, because decrypting an Initial packet is expensive.
         if !self.budgets.try_take(now, TrafficSource::from_ip(client.addr.ip())) {
             return Err(DropReason::Rate);
         }
@@ -379,7 +379,7 @@ impl Flows {
             return Err(DropReason::Source);
         }
 
-        // Real clients prove their address within a round trip; the oldest one has not.
+        // Evict the oldest unverified flow. It is probably forged, because real clients prove their address within a round trip.
         if (self.unverified.len() >= unverified || self.flows.len() >= flows)
             && let Some(oldest) = self.unverified.first().copied()
         {

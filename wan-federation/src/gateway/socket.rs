@@ -21,7 +21,7 @@ const BUFFER_LEN: usize = 65536;
 /// busy. Limited by `net.core.rmem_max`.
 const SOCKET_BUFFER_LEN: usize = 4 << 20;
 
-/// The same for the socket of one flow.
+/// The size of the kernel's buffers for the socket of one flow.
 const FLOW_SOCKET_BUFFER_LEN: usize = 1 << 20;
 
 /// The maximum number of unused buffers that are kept.
@@ -89,7 +89,7 @@ impl GatewaySocket {
     ) -> io::Result<Self> {
         socket.set_nonblocking(true)?;
         let state = UdpSocketState::new((&socket).into())?;
-        // Smaller buffers lose more datagrams under load.
+        // A failure to enlarge the buffers is ignored: smaller buffers only lose more datagrams under load.
         let _granted = state.set_recv_buffer_size((&socket).into(), backlog_len);
         let _granted = state.set_send_buffer_size((&socket).into(), backlog_len);
         Ok(Self { peer, socket: UdpSocket::from_std(socket)?, state })

@@ -14,7 +14,7 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct HealthEvaluator {
     verdict: HealthVerdict,
-    /// How much longer than by default the servers must be unreachable before the datacenter is.
+    /// How much longer than by default all servers must be unreachable before their datacenter counts as unreachable.
     tolerance: Duration,
     /// Since when no server has been reachable.
     unreachable_since: Option<Duration>,

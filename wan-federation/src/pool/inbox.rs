@@ -68,7 +68,7 @@ pub(crate) enum Message {
         by: NodeName,
         row: Bytes,
     },
-    /// The addresses of a join address.
+    /// A join address was resolved to these socket addresses.
     SeedResolved {
         host: String,
         addrs: Vec<SocketAddr>,

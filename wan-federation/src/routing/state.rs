@@ -1,4 +1,4 @@
-//! The published state of the federation, which handles read without waiting.
+//! The published state of the federation. The federation's task writes it, and its handles read it without locking.
 
 use std::sync::Arc;
 

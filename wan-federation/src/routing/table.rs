@@ -120,8 +120,8 @@ impl RoutingTable {
     /// that the order does not change with each measurement.
     pub(crate) fn by_distance(&self) -> Vec<(&Datacenter, &RemoteDatacenter)> {
         let mut remotes: Vec<_> = self.remotes.iter().collect();
-        // The own row is the only one that is not a remote datacenter's. Its times are preferred,
-        // because they only follow significant changes.
+        // Find the local datacenter's row, the only one that belongs to no remote datacenter. Its
+        // round-trip times are preferred because they are only updated after significant changes.
         let stable = self.matrix.rows.iter().find(|(dc, _)| !self.remotes.contains_key(*dc));
         let rtt = |(dc, remote): &(&Datacenter, &RemoteDatacenter)| {
             let reported = stable.and_then(|(_, own)| own.row.0.get(*dc)?.rtt);

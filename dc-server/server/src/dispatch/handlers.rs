@@ -53,7 +53,7 @@ enum Handler<'a> {
     Read(StateRead<'a>),
     /// One Raft command.
     Write,
-    /// Boxed: the future of each request would have room for all of these.
+    /// The future is boxed, because the future of every request would otherwise be as large as that of the largest handler.
     Feature(BoxFuture<'a, Result<Answer, RetryReason>>),
 }
 

@@ -122,7 +122,7 @@ impl LinkService {
         Box::pin(SpanContext::scope(sender, answer))
     }
 
-    /// Returns the gossip keys. The certificate of the peer is enough: its keys may be outdated.
+    /// Returns the gossip keys. The peer only needs its certificate to get them, because its own gossip keys may be outdated.
     fn gossip_keys(&self, peer: &Identity, from: SocketAddr, request: &LinkRequest) -> ReplyFuture {
         let dispatch = self.dispatch.clone();
         let offered = msgpack::decode(&request.body)
@@ -186,8 +186,8 @@ fn credentials(peer: &Identity) -> PeerCredentials {
     PeerCredentials { role: peer.role, node: peer.node.clone() }
 }
 
-/// Tells whether the LAN pool rejected this server. It may be a copy of another one and must not
-/// vote in its name.
+/// Tells whether the LAN pool rejected this server. A rejected server may be a clone of another,
+/// and must not vote in that server's name.
 fn is_rejected(pool: &LanPool) -> bool {
     matches!(pool.join_error().as_deref(), Some(JoinError::Rejected(_)))
 }

@@ -56,7 +56,7 @@ pub(super) fn check_write(
         }
         WriteOp::QueryDelete { id } => check_query(authorizer, state, id),
         WriteOp::SessionDestroy { ids } => sessions::check_destroy(authorizer, state, ids),
-        // Their operations declare the permission that they require.
+        // The operations behind these writes declare their required permission themselves.
         WriteOp::KvSet { .. }
         | WriteOp::KvDelete { .. }
         | WriteOp::KvDeleteTree { .. }
@@ -177,7 +177,8 @@ fn check_txn_op(
     }
 }
 
-/// Reading a hidden record must not fail if the record does not exist: that would reveal it.
+/// Turns the read of a record that the token may not see into a read that cannot fail. An error
+/// would reveal that the record does not exist.
 ///
 /// The log only contains [`CatalogVerb::GetOrEmpty`] if a restricted token may write. Then all servers
 /// know ACLs, and this verb.

@@ -38,7 +38,7 @@ impl Dispatcher {
             if request.blocking.is_some() { request.deadline } else { fallback_deadline };
         let limited = RpcRequest { deadline, ..request.clone() };
 
-        // This deadline also ends a transfer that advances: the mirror answers sooner.
+        // The timeout also cancels a transfer that is still making progress, because the mirror can answer sooner.
         let answered = timeout_at(deadline, self.context.forward(&limited, dc.clone())).await;
         let error = match answered.unwrap_or_else(|_| Err(deadline_error(request))) {
             Err(error) if may_use_mirror(&error) => error,
@@ -65,8 +65,8 @@ impl Dispatcher {
         let request = decode_request_until(payload, deadline)?;
         let home = &self.context.home;
         if self.context.acl.authorizer(&request.token, home).is_none() {
-            // It may be a local token of the other datacenter. With this error, the client answers
-            // from its cache. As anonymous, it could get an empty list instead.
+            // The token may be a local token of the client's datacenter. This error makes the client answer
+            // from its cache. If the request ran as anonymous instead, the client could get an empty list.
             let reason = format!("the token is unknown in the fallback datacenter {home}");
             return Err(RpcError::Disconnected(reason));
         }

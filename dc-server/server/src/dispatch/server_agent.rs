@@ -198,7 +198,7 @@ impl ServerControl for ServerAgent {
             match federation.force_leave(&name, prune).await {
                 Ok(()) => Ok(true),
                 // The WAN pool detects failures later than the LAN pool. The leader repeats the
-                // removal then.
+                // removal once the WAN pool has caught up.
                 Err(WanPoolError::StillAlive { .. }) => Ok(true),
                 Err(WanPoolError::UnknownMember { .. }) => Ok(false),
                 Err(error @ (WanPoolError::JoinFailed { .. } | WanPoolError::Stopped)) => {

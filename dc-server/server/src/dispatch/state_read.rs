@@ -61,7 +61,7 @@ impl Dispatcher {
         }
 
         let was_partial = self.context.lost_records(request.known_cluster).is_some();
-        // Pinned, because it is passed on several times.
+        // The future is pinned here so that the calls below pass on a reference instead of copying it.
         let read = pin!(self.read_state(request, wanted, authorizer));
         let mut answer = match self.context.while_permitted(request, home, authorizer, read).await?
         {
@@ -73,12 +73,13 @@ impl Dispatcher {
         };
 
         if request.blocking.is_some() {
-            // The query may have waited for minutes.
+            // Confirm the leadership again, because a blocking query may have waited for minutes.
             confirm_leadership().await?;
         }
 
         self.context.check_empty_state(request, Some(&answer))?;
-        // The answer may be from before or after a restore, or the evidence of the rebuild.
+        // A restore may have ended, or a rebuild may have been detected, during the read. So the
+        // answer is partial if records were missing before or after it.
         answer.meta.partial =
             was_partial || self.context.lost_records(request.known_cluster).is_some();
         self.lookups.record_last_answer(request, &answer);
@@ -158,7 +159,7 @@ impl Dispatcher {
         self.lookups.answer(lookup, caller, blocking, contact).await
     }
 
-    /// Answers a blocking lookup of a service that has no policy. Its first policy ends the wait, too.
+    /// Answers a blocking lookup of a service that has no failover policy. The wait also ends when the service gets a policy.
     async fn wait_without_policy(
         &self,
         request: &RpcRequest,

@@ -122,7 +122,7 @@ impl Dispatcher {
             Operation::ReportMergedTokens { accessors } => {
                 Ok(WriteOp::ReportMergedTokens { accessors: accessors.clone() })
             }
-            // Their regular expressions are compiled.
+            // Converting these writes compiles their regular expressions, which is too slow for the threads that serve requests.
             operation @ (Operation::Write(RecordWrite::ConfigSet { .. })
             | Operation::Write(RecordWrite::QuerySet { .. })) => {
                 let operation = operation.clone();

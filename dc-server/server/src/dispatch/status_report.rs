@@ -194,7 +194,8 @@ impl Dispatcher {
         })
     }
 
-    /// Returns nothing without a leader, which would keep the catalog up to date.
+    /// Returns the servers in the catalog. The list is empty without a leader, because only the
+    /// leader keeps the catalog up to date.
     fn registered_servers(&self) -> Vec<RegisteredServer> {
         let state = self.context.raft.view().load();
         let servers = state.catalog().instances(&CONSUL_SERVICE.into());
@@ -219,7 +220,8 @@ impl Dispatcher {
         describe.collect()
     }
 
-    /// Asks a promoted primary datacenter what has not moved there. A primary that does not answer is a finding of its own.
+    /// Asks a promoted primary datacenter what its promotion has left behind. If the primary does
+    /// not answer, the status reports that separately.
     async fn left_behind(&self, request: &RpcRequest, token: &Authorizer) -> Vec<LeftBehind> {
         let primary = self.context.primary.current();
         let answer = if primary.epoch == 0 {
@@ -237,7 +239,7 @@ impl Dispatcher {
     }
 }
 
-/// Any server may answer, because the status matters most while there is no leader.
+/// Builds the request for one part of the status. It is a stale read, because the status matters most while there is no leader.
 fn part_request(request: &RpcRequest, operation: Operation, deadline: Instant) -> RpcRequest {
     RpcRequest {
         dc: None,

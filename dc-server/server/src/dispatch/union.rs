@@ -131,7 +131,8 @@ impl Dispatcher {
         UnionParts(join_all(datacenters.iter().map(ask)).await)
     }
 
-    /// Returns whose turn it is to process long answers. Each datacenter checks the token itself.
+    /// Returns the client for which the query engine schedules the work on long answers. It grants
+    /// no access: each datacenter checks the token itself.
     fn client(&self, request: &RpcRequest) -> Arc<Authorizer> {
         let unrestricted = self.context.acl.unrestricted();
         self.context.authorizer(&request.token).unwrap_or_else(|_| unrestricted.clone())
@@ -184,7 +185,7 @@ impl Dispatcher {
     ) -> RpcRequest {
         let mut lookup = union.lookup.clone();
         lookup.selection.wan &= *dc != self.context.home;
-        // Naming the local datacenter as well prevents failover.
+        // Always name the datacenter, even the local one, because a lookup that names a datacenter does not fail over.
         let dc = Some(dc.clone());
         let operation = Operation::Lookup(lookup);
         RpcRequest { dc, blocking, deadline, operation, ..request.clone() }

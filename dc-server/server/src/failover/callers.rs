@@ -45,7 +45,7 @@ const REPORT_DELAY_MAX: Duration = Duration::from_secs(6);
 /// The number of callers that all nodes share equally, about 6 MiB.
 const ALL_CALLERS_MAX: usize = 200_000;
 
-/// `None` unless this server leads a drained datacenter.
+/// The reports that agents have sent about their callers; `None` unless this server leads a drained datacenter.
 #[derive(Debug, Default)]
 pub(crate) struct CallerTable(Mutex<Option<Reports>>);
 
@@ -54,7 +54,7 @@ struct Reports {
     began: Instant,
     interval: Duration,
     callers_per_node: usize,
-    /// By the name of the node in the catalog.
+    /// The latest report of each node with its arrival time, by the node's name in the catalog.
     latest: BTreeMap<Text, (Instant, CallerReport)>,
     called: CalledInstances,
 }
@@ -126,7 +126,7 @@ impl CallerTable {
         Some(CallerAssignment { instances, interval: reports.interval })
     }
 
-    /// Returns `None` if the datacenter is not drained.
+    /// Summarizes the reports in a list of callers; `None` if the datacenter is not drained.
     pub(crate) fn summary(&self, view: &FederationView, now: Instant) -> Option<CallerList> {
         let drain = completed_drain(view.rules(), view.home())?;
         let table = self.0.lock();
@@ -149,7 +149,7 @@ impl CallerTable {
     }
 }
 
-/// Returns the drain of a datacenter if its last step is taken. Before that step, callers connect for good reason.
+/// Returns the drain of a datacenter once it has taken its last step. Until then, callers are still expected to connect.
 pub(crate) fn completed_drain<'a>(
     state: &'a ReplicatedState,
     dc: &Datacenter,

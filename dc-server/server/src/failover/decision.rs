@@ -14,8 +14,8 @@
 //! Lookups over HTTP and DNS, prepared queries, proxies and fallback servers are answered with the
 //! decision. Forecasts, the readiness and the status of drains use it, too.
 //!
-//! Only instances that pass count at first. If the caller accepts warnings and is better off with them, the lookups are divided again,
-//! with the instances that warn.
+//! At first, only passing instances count. If the caller accepts warnings and the result is better,
+//! the lookups are divided again, this time including the instances with warnings.
 //!
 //! A lookup with tags or a filter is decided by the instances that it selects ([`super::facts::scope`]).
 
@@ -51,9 +51,9 @@ pub struct Decision {
     /// The candidates that answer. If none can, the last resort answers, or else the requested target with its failed
     /// instances. A standby lookup then gets no target at all.
     pub parts: Vec<TargetPart>,
-    /// Whether the only part has unconfirmed instances. They beat an empty answer, but count for nothing else.
+    /// Whether the answer consists of the unconfirmed instances of one target. They are only used to avoid an empty answer.
     pub is_last_resort: bool,
-    /// The statuses by which the lookups are divided if instances that warn are needed; otherwise `None`.
+    /// The statuses of the targets with warnings counted as healthy, if the lookups were divided by those; otherwise `None`.
     pub with_warnings: Option<Vec<TargetStatus>>,
     pub reason: Reason,
     /// The percentage of the lookups that go to other targets than they would without any failure,
@@ -100,8 +100,8 @@ pub fn decide(
     Ok(Some(decision))
 }
 
-/// Lets unconfirmed instances answer if there are no others. Only the servers of a lost datacenter may have failed, so its last
-/// known instances count too.
+/// Lets unconfirmed instances answer if there are no others. The last known instances of a lost
+/// datacenter count too, because they may still run if only its servers have failed.
 fn add_last_resort(
     view: &FederationView,
     subject: &FailoverSubject,
@@ -236,8 +236,9 @@ impl Outcome {
         }
     }
 
-    /// Divides the lookups among targets with these statuses. If that overloads a target or overrules a hold, the statuses
-    /// `with_warnings` may do better. The ceilings only follow the instances that pass in any case.
+    /// Divides the lookups among targets with these statuses. If that overloads a target or
+    /// overrides a hold, it tries the statuses `with_warnings` and keeps the better result. In both
+    /// cases, the ceilings are calculated from passing instances only.
     fn of(
         policy: &FailoverPolicy,
         statuses: &[TargetStatus],
@@ -249,7 +250,7 @@ impl Outcome {
             let division = Division::new(policy, &others, &ceilings, LOAD_MAX);
             let is_better =
                 (division.hold, division.excess + EPSILON) < (passing.hold, passing.excess);
-            // The requested target alone answers with its warnings anyway.
+            // If the requested target answers alone, its instances with warnings are in the answer anyway.
             let is_alone = |division: &Division| division.shares[1..].iter().sum::<f64>() == 0.0;
             let is_same = is_alone(&passing) && is_alone(&division);
             (is_better && !is_same).then_some((division, Some(others)))
@@ -263,7 +264,7 @@ impl Outcome {
         });
 
         let moved = percent(shares::moved(policy, statuses, &shares));
-        // A waiting substitute takes nothing away while all lookups are where they usually are.
+        // If no lookups have moved, the stored ceiling of a substitute has no effect, so it is not listed.
         limited.retain(|(_, ceiling)| moved > 0 || ceiling.reason() != Reason::Waiting);
 
         let parts = shares.into_iter().enumerate().filter(|(_, share)| *share > 0.0);
@@ -334,7 +335,7 @@ fn reason(
     Outcome { parts, limited, with_warnings, relieves_others, .. }: &Outcome,
 ) -> Reason {
     let answering = || parts.iter().map(|part| candidates[part.target].status);
-    // A wait must not give way to a substitute that this server only does not know yet.
+    // Do not end a hold-down time, or answer with nothing, only because this server has no mirror of a substitute yet.
     let is_unfounded =
         |status: TargetStatus| status.count.available == 0 || status.stored == Some(0);
     if answering().all(is_unfounded) && missing_mirror(view, subject, candidates).is_some() {

@@ -171,7 +171,7 @@ impl FailoverRecorder {
         );
         let survey = self.update_survey(&mut due);
 
-        // Lookups do not need the records for a failover, so they get their answers first.
+        // Yield to the woken blocking queries first: they can fail over without the records that are written here.
         self.failover.local.queries.woken().give_way().await;
         let facts =
             RecordFacts { view: &view, survey: survey.as_deref(), removed: &rules.removed, now };

@@ -146,7 +146,7 @@ pub struct SavedUsage {
     dropped_uses: Vec<(Datacenter, UseKind, u64)>,
     #[serde(default)]
     dropped_lookups: Vec<(FoldedKey, u64)>,
-    /// The services that have run until lately. They belong to [`asked::AskedTable`].
+    /// The services that recently lost their last instance. They belong to [`asked::AskedTable`].
     #[serde(default)]
     ended: Vec<(FoldedKey, u64)>,
 }

@@ -34,8 +34,9 @@ pub const JITTER_FRACTION: u32 = 16;
 /// Time for an answer to reach the client, also in another datacenter.
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 
-/// Wait time of queries with an index above all that this server knows. A follower may be that far behind the leader.
-/// Otherwise, the index is from another cluster, such as Consul before a migration, and the client has to begin again.
+/// The wait time of a query whose index is higher than any that this server knows. It lets a
+/// follower catch up with the leader. If the index is still unknown then, it is from another
+/// cluster, such as Consul before a migration, and the client has to start over.
 const UNKNOWN_INDEX_WAIT: Duration = Duration::from_secs(1);
 
 /// Default and maximum wait time of blocking queries on this server.
@@ -102,7 +103,7 @@ pub async fn wait_for_change(
     seed: u64,
 ) -> Result<(), RpcError> {
     match blocking.filter(|blocking| blocking.index > 0) {
-        // Boxed: the futures of all reads would have room for this one.
+        // The future is boxed so that it does not enlarge the future of every read that does not block.
         Some(blocking) => {
             Box::pin(block(view, queries, operation, authorizer, blocking, seed)).await
         }

@@ -33,7 +33,7 @@ pub(super) struct CachedAnswer {
     pub(super) has_hidden: bool,
 }
 
-/// What a token can see, and the part of the instances that answers.
+/// Identifies one variant of a body: what the token can see, and which portion of the instances the body contains.
 pub(super) type BodyView = (u64, InstancePortion);
 
 #[derive(derive_more::Debug)]

@@ -10,13 +10,13 @@ use host::byte_cache::{ByteCache, byte_cache};
 use lan_agent::limits::long_work::LongWork;
 use primitives::deflate::deflate;
 
-/// Shorter bodies take a few packets.
+/// The lengths of the bodies that are deflated. A shorter body only takes a few packets anyway.
 pub(super) const BODY_LENS: RangeInclusive<usize> = 8 << 10..=DEFLATED_LEN_MAX;
 
 /// Limit for all bodies together, in their plain and their deflated form.
 const BYTES_MAX: usize = 128 << 20;
 
-/// Clones share the bodies.
+/// A cache of deflated bodies. Clones share the cache.
 #[derive(Clone)]
 pub(super) struct DeflatedBodies {
     by_plain_body: Arc<ByteCache<Bytes, Arc<DeflatedBody>>>,
@@ -26,19 +26,20 @@ pub(super) struct DeflatedBodies {
 pub(super) struct DeflatedBody {
     plain_len: usize,
     pub(super) digest: BodyDigest,
-    /// `None` if it is hardly shorter.
+    /// The deflated body; `None` if deflating saves less than 10 %.
     pub(super) deflated: Option<Bytes>,
 }
 
 impl DeflatedBodies {
-    /// Returns `None` if too many bodies wait for their turn.
+    /// Returns the cached result for a body, or deflates it; `None` if too many bodies are already queued.
     pub(super) async fn get(&self, body: &Bytes) -> Option<Arc<DeflatedBody>> {
         if let Some(known) = self.by_plain_body.get(body) {
             return Some(known);
         }
         let bodies = self.clone();
         let body = body.clone();
-        // Requests that have waited for the same change find the result of the first one.
+        // Check the cache again: blocking queries that one change has woken have the same body, and
+        // only the first needs to deflate it.
         let work = move || bodies.by_plain_body.get(&body).unwrap_or_else(|| bodies.add(&body));
         self.work.run(&(), work).await.ok()
     }
@@ -48,7 +49,7 @@ impl DeflatedBodies {
         let digest = BodyDigest::of(body);
         let deflated = deflated.map(Bytes::from);
         let new = Arc::new(DeflatedBody { plain_len: body.len(), digest, deflated });
-        // The copy holds on to neither a larger buffer nor a permit.
+        // Copy the key, because `body` may keep a larger buffer or a memory permit alive.
         self.by_plain_body.insert(Bytes::copy_from_slice(body), new.clone());
         new
     }

@@ -137,7 +137,7 @@ fn put_result(out: &mut Vec<u8>, home: &Datacenter, result: &txn::TxnResult) {
     out.push(b'}');
 }
 
-/// An incomplete list of strings.
+/// A JSON list of strings that is being built.
 #[derive(Debug, Default)]
 pub(super) struct StringList {
     out: Vec<u8>,

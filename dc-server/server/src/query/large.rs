@@ -19,7 +19,7 @@ use super::StateVersion;
 
 #[derive(Debug, Default)]
 pub(super) struct LargeAnswerEncoder {
-    /// By the accessor IDs of tokens.
+    /// The queues, in which the tokens take turns by their accessor IDs.
     catalog: LongWork<Text>,
     other: LongWork<Text>,
     /// Answers whose bodies may still be in memory.

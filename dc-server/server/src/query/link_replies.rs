@@ -16,14 +16,14 @@ use super::deflated_bodies::{self, DeflatedBodies};
 /// Limit for large replies that are being sent, in units of [`LARGE_LEN`]: 256 MiB.
 const CAPACITY: u32 = 4096;
 
-/// Clones share the same limit.
+/// Encodes replies within a memory limit. Clones share the limit.
 #[derive(Clone)]
 pub struct LinkReplies {
     room: Arc<Semaphore>,
     deflated: DeflatedBodies,
 }
 
-/// Occupies its part of the limit until it was sent.
+/// A reply that holds its part of the memory limit until it has been sent.
 struct LargeReply {
     bytes: Bytes,
     _room: OwnedSemaphorePermit,
@@ -39,7 +39,8 @@ impl LinkReplies {
         }
     }
 
-    /// The same for an encoded request of another datacenter.
+    /// Encodes the reply to `request`, an encoded request from another datacenter. A long body may
+    /// be deflated, or left out if the sender already has it.
     pub async fn encode_remote(&self, request: &[u8], answered: Result<Answer, RpcError>) -> Bytes {
         let mut answer = match answered {
             Ok(answer) if deflated_bodies::BODY_LENS.contains(&answer.body.len()) => answer,

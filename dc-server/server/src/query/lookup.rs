@@ -127,7 +127,7 @@ pub(super) fn is_filtered(selection: &Selection) -> bool {
 /// Returns the group of the instances that a lookup of a service is about.
 pub(super) fn group_key(service: &Text, selection: &Selection) -> FoldedKey {
     match selection {
-        // Their entries select them, so the group is empty.
+        // Ingress gateways are found through their configuration entries, so this group is empty.
         Selection { ingress: true, .. } => kind_group(""),
         Selection { by_kind: true, .. } => kind_group(service),
         Selection { connect: true, .. } => connect_group(service),
@@ -135,7 +135,7 @@ pub(super) fn group_key(service: &Text, selection: &Selection) -> FoldedKey {
     }
 }
 
-/// A lookup by name depends on this node only. A possible ID prefix depends on all nodes.
+/// Returns the parts that the lookup of a node depends on: only that node for a name, and all nodes for a possible ID prefix.
 fn parts_of_node(catalog: &Catalog, name: &Text) -> Vec<CatalogPart> {
     let by_name = CatalogPart::Node(fold(name));
     if catalog.host(name).is_some() || !may_be_id_prefix(name) {
@@ -438,7 +438,7 @@ fn names<'a>(catalog: &'a Catalog, selector: &RecordSelector<'_>) -> ServiceTags
     }
 
     let mut names = ServiceTags::new();
-    // The fields of the nodes determine the selection, so it must not depend on hidden ones.
+    // Skip hidden nodes: the selection reads the fields of nodes, so its result could reveal them.
     let hosts = catalog.hosts().filter(|host| selector.visibility.shows_host(host));
     for host in hosts.filter(|host| has_meta(host, selector.selection)) {
         let visible = host
@@ -469,7 +469,7 @@ fn instances<'a>(
     selector: &RecordSelector<'_>,
     also: impl Fn(&PlacedInstance<'a>) -> bool,
 ) -> Vec<PlacedInstance<'a>> {
-    // Proxies have other names than the service that they accept connections for.
+    // Check the permission for the service itself, because its proxies and gateways have other names.
     if gateways::kind(selector.selection).is_some() && !selector.visibility.shows_service(service) {
         return Vec::new();
     }

@@ -104,7 +104,7 @@ pub(super) fn head(state: &ReplicatedState, read: &MeshRead) -> (u64, bool) {
     let of_kind = entries.last_change_of_kind(SERVICE_INTENTIONS).unwrap_or(0);
     let index = match MeshSource::of(read) {
         MeshSource::Authority => {
-            // After the datacenter was rebuilt, the index is higher than all earlier ones.
+            // Adding the creation time of the cluster keeps the index above all earlier ones after the datacenter is rebuilt.
             let record = state.mesh_ca();
             return (state.clock().created_ms() + record.index(), record.get().is_some());
         }

@@ -83,7 +83,7 @@ fn record_topics(state: &ReplicatedState, read: &RecordRead) -> Vec<WatchTopic> 
     }
 }
 
-/// Returns what the records in an answer belong to.
+/// Returns the kinds of ACL resources that decide which records of an answer are visible.
 pub(super) fn resources(operation: &Operation) -> &'static [Resource] {
     let Operation::Read(read) = operation else { return &CATALOG };
     match read {
@@ -202,8 +202,8 @@ fn record_head(state: &ReplicatedState, read: &RecordRead, authorizer: &Authoriz
             (state.queries().index(), state.queries().find(name).is_some())
         }
         RecordRead::ConfigRead { replicate: true, .. } => {
-            // After the primary datacenter was rebuilt, the index always differs from all earlier
-            // ones.
+            // Adding the creation time of the cluster makes the index differ from all earlier ones
+            // after the primary datacenter is rebuilt.
             (state.clock().created_ms().saturating_add(state.config_entries().index()), true)
         }
         RecordRead::ConfigRead { kind, name, .. } => {

@@ -33,7 +33,7 @@ use super::{
     visibility::Visibility,
 };
 
-/// What decides which configuration entries are visible.
+/// The kinds of ACL resources that decide which configuration entries are visible.
 pub(super) const CONFIG_ENTRIES: [Resource; 3] =
     [Resource::Intention, Resource::Mesh, Resource::Service];
 
@@ -181,8 +181,8 @@ fn query_json(
     json.map_err(|error| RpcError::Failed(format!("could not encode a prepared query: {error}")))
 }
 
-/// Returns the index of an answer about access control. Links have the current names of policies and
-/// roles, and disappear with them, so the answer also changes with these.
+/// Returns the index of an answer about ACL records. A record shows the current names of the policies and
+/// roles that it links to, and loses a link when its target is deleted, so the index also covers those kinds.
 pub fn acl_index(table: &AclTable, read: &AclRead) -> u64 {
     let own = table.index_of_kind(read.kind);
     linked_kinds(read.kind).iter().map(|kind| table.index_of_kind(*kind)).fold(own, u64::max)

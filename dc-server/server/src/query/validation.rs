@@ -96,8 +96,8 @@ fn count_if_full(limit: &str, capacity: Result<(), RpcError>) -> Result<(), RpcE
     capacity.inspect_err(|_| api::limits::exceeded(limit))
 }
 
-/// Rejects services and checks, each with its node, if an instance has no room for its checks then. One that is
-/// stored already can still change, as long as it does not grow.
+/// Rejects a write of services and checks, each given with its node, if an instance would then have no room
+/// for its checks. An instance that is already stored can still change, as long as it does not grow.
 fn check_instances<'a>(
     catalog: &Catalog,
     services: impl IntoIterator<Item = (&'a Text, &'a CatalogService)>,

@@ -15,12 +15,12 @@ use state::{
 
 use super::lookup::{PlacedCheck, PlacedInstance};
 
-/// What decides which records of the catalog are visible.
+/// The kinds of ACL resources that decide which records of the catalog are visible.
 pub(crate) const CATALOG: [Resource; 2] = [Resource::Node, Resource::Service];
 
 /// Decides which records an answer contains, and notes whether any were hidden.
 pub(super) struct Visibility<'a> {
-    /// `None` for everything.
+    /// The token's permissions; `None` shows all records.
     authorizer: Option<&'a Authorizer>,
     /// Identifies what the token can see; 0 for everything.
     view: u64,
@@ -34,7 +34,7 @@ impl<'a> Visibility<'a> {
         Self { authorizer: Some(authorizer), view, hidden: Cell::new(false) }
     }
 
-    /// For work that is not part of an answer.
+    /// Shows all records. Use it only for work whose result is not sent to a client.
     pub(super) fn unrestricted() -> Self {
         Self { authorizer: None, view: 0, hidden: Cell::new(false) }
     }

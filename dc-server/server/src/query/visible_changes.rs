@@ -1,12 +1,11 @@
-//! When the answers that restricted tokens see have last changed.
+//! Tracks when the answers that restricted tokens see last changed.
 //!
-//! The index of a part of the state also grows with changes that a token can't see. Its answers have
-//! the index of the last change of their own content instead, so that blocking queries neither
-//! return nor reveal anything when hidden records change.
+//! The index of a part of the state also grows with changes that a token can't see. So an answer
+//! for such a token gets the index of the last change of its own content instead, and blocking
+//! queries neither return nor reveal anything when hidden records change.
 //!
-//! Only content that was requested recently is remembered. Without that, an answer has the index of
-//! the whole table, the same for hidden and for missing records, and a blocking query may return once
-//! without a visible change.
+//! Only content that was requested recently is remembered. Any other answer has the index of the whole table, which is
+//! the same for hidden and for missing records, and a blocking query may then return once without a visible change.
 //!
 //! Each server remembers the changes that it has seen. A client that comes from another server may
 //! have content that this one has missed, because the change was undone in the meantime. Its next

@@ -66,7 +66,7 @@ impl LocalPeers {
     /// Updates which peers are reachable. Returns the changes since the last call as inputs for the
     /// pool.
     pub(crate) fn poll_changes(&mut self) -> Vec<GossipInput> {
-        // The list of all paths would include thousands of agents.
+        // Query each peer separately, because the link's list of all paths would include thousands of agents.
         let is_up = |peer: &LocalPeer| self.endpoint.is_connected(&peer.target);
         let before = std::mem::take(&mut self.reachable);
         let connected = self.peers.iter().filter(|(_, peer)| is_up(peer));

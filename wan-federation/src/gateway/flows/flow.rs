@@ -46,9 +46,9 @@ pub(super) struct Flow {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FlowOrigin {
-    /// With the first packets of a connection.
+    /// The flow began with the first packets of a connection.
     Handshake,
-    /// With a packet of an existing connection, from a new client address.
+    /// The flow began with a packet of an existing connection, from a new client address.
     Migrated,
 }
 
@@ -132,7 +132,7 @@ impl Flow {
     }
 }
 
-/// Adds an ID; returns the one that is forgotten instead.
+/// Adds an ID. Returns the oldest ID if it was evicted to make room.
 pub(super) fn remember(ids: &mut VecDeque<ConnectionId>, id: ConnectionId) -> Option<ConnectionId> {
     if ids.contains(&id) {
         return None;

@@ -16,7 +16,7 @@ const BUFFERED_MAX: usize = 8;
 /// The maximum length of a buffered datagram. No network between datacenters has longer ones.
 const BUFFERED_LEN_MAX: usize = 2048;
 
-/// How long the rest may take, including one retransmission.
+/// How long the rest of a ClientHello may take to arrive, including one retransmission.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 type HandshakeKey = (SocketAddr, ConnectionId);
@@ -77,7 +77,7 @@ impl PendingHandshakes {
             return HelloResult::Invalid;
         }
         let read = waiting.hello.add_datagram(datagram);
-        // Other packets, such as early data, are forwarded with it.
+        // Buffer the whole datagram, so that other packets in it, such as early data, are forwarded with the ClientHello.
         waiting.datagrams.push(datagram.to_vec());
         match read {
             Ok(Some(name)) => {

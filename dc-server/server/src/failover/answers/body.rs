@@ -90,7 +90,7 @@ impl Failover {
             let lookup = target.lookup(&request, worst_status, wan);
             let near = &lookup.selection.near;
             let sample = self.sample(&request, !near.is_empty(), portion);
-            // Without the coordinate of the node there are no distances.
+            // The instances can only be sorted by distance if the `near` node has a coordinate.
             sorted = states.local.coordinates().get(near).is_some();
 
             let (found, view) = if dc == self.home() {
@@ -247,7 +247,7 @@ fn failed_instances<'a>(
     CachedDecision { decision, caller, .. }: &'a CachedDecision,
 ) -> Option<ServedTarget<'a>> {
     let Candidate { target, status, .. } = &decision.candidates[0];
-    // DNS and proxies have no use for them.
+    // DNS clients and proxies have no use for failed instances.
     let wants_all = matches!(lookup.subject, LookupSubject::Health { passing: false, .. })
         && lookup.format == AnswerFormat::Json
         && !(lookup.selection.connect || lookup.selection.target.standby || target.only_passing);

@@ -116,7 +116,7 @@ impl CachedDecision {
         StateVersion { lineage: self.lineage, index: self.index }
     }
 
-    /// Returns the approximate size of its entry in the cache, in bytes.
+    /// Returns the approximate size of this decision's cache entry, in bytes.
     fn size(&self, key: &DecisionKey) -> usize {
         size_of::<(DecisionKey, Self)>()
             + key.subject.text_len()
@@ -156,7 +156,8 @@ impl Failover {
         // Read the versions before the view, so that a concurrent change invalidates the decision.
         let rules = self.rules_version(states, key);
         let view = self.view_for(states, key.remote_caller.as_ref())?;
-        // The effect of drains can return to an earlier value, so it must be that of the view.
+        // The effect of drains is a hash that can return to an earlier value, so store the value of
+        // the view that the decision uses.
         let rules = RulesVersion { drains: view.drain_effect(), ..rules };
         let Some(decision) = decide(&view, &key.subject)? else { return Ok(None) };
 
@@ -182,7 +183,8 @@ impl Failover {
     ) {
         let decision = &cached.decision;
         let requested = decision.candidates[0].status.count;
-        // Where substitutes have warnings, the forecast adds the lookup with `passing` by itself.
+        // If substitutes have instances with warnings, the forecast adds the lookup with `passing`
+        // itself, so it need not be recorded.
         let passing = matches!(lookup.subject, LookupSubject::Health { passing: true, .. })
             && requested.available > requested.healthy;
         if key.remote_caller.is_some() || !(passing || key.subject.needs_own_forecast()) {
@@ -295,7 +297,7 @@ impl Decisions {
             caller: view.home().clone(),
             decision,
             index,
-            // Indexes of one lineage only grow.
+            // Within a lineage, the index must only grow, so a lower index starts a new lineage.
             lineage: before
                 .filter(|known| known.index <= index)
                 .map_or_else(|| self.next_lineage.fetch_add(1, Relaxed), |known| known.lineage),

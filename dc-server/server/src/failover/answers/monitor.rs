@@ -75,7 +75,8 @@ impl Failover {
         };
 
         let until = self.wait_end(blocking);
-        // Clients repeat their queries at once. The queries that still lack their new answers go first.
+        // Clients repeat a blocking query as soon as it is answered. Yield to the woken queries
+        // that still wait for their answers.
         self.local.queries.woken().give_way().await;
         while Instant::now() < until {
             let Some(watcher) = self.run_step(request, watch).await? else { break };
@@ -104,8 +105,8 @@ impl Failover {
         self.local.queries.woken().run(changed).await;
     }
 
-    /// Waits until drains have another effect on the callers than the `known` one. Half of the steps of a drain move
-    /// other callers, and each step may arrive twice: reported and stored.
+    /// Waits until the effect of drains on the callers differs from `known`. Not every change of a drain counts: half
+    /// of its steps move other callers, and each step may arrive twice, first as a report and then through Raft.
     async fn wait_for_drains(&self, known: Option<&(Datacenter, u64)>) {
         let Some((caller, known)) = known else { return std::future::pending().await };
         let watch = self.local.view.watches().watch(vec![WatchTopic::Drains]);

@@ -72,7 +72,7 @@ impl<'a> CallerPattern<'a> {
     }
 }
 
-/// Marks the rows that are accepted for good, or by the `overrides` of one drain.
+/// Marks the callers that an operator has accepted, either permanently or with the `overrides` of one drain.
 pub(crate) fn mark_accepted(
     list: &mut CallerList,
     accepted: &[AcceptedFinding],

@@ -87,7 +87,7 @@ pub(super) fn summarize<'a>(
     list
 }
 
-/// Replaces the rows about instances with a lease by a single one. They would say the same for each Service of a cluster.
+/// Merges the rows about instances with a lease into one. Otherwise the same row would repeat for each Kubernetes Service.
 fn merge_leased(rows: &mut Vec<UnknownCallers>) {
     let before = rows.len();
     rows.retain(|row| row.accepted || row.reason != LEASED);
@@ -207,7 +207,7 @@ fn name_callers(
     callers
 }
 
-/// An address has `None` if several nodes share it, for example behind a NAT.
+/// Maps each address to its node, or to `None` if several nodes share the address, for example behind a NAT.
 fn nodes_by_address(view: &FederationView) -> BTreeMap<IpAddr, Option<(&Datacenter, &Text)>> {
     let mut nodes = BTreeMap::new();
     for dc in view.datacenters() {

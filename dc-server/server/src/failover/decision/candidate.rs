@@ -191,7 +191,7 @@ impl<'a> Targets<'a> {
         }
     }
 
-    /// See [`TargetStatus::unselected`]. They are only counted if the policy has a number that needs them.
+    /// Counts the instances for [`TargetStatus::unselected`]. That is only needed if `min_healthy` is a number above 1.
     fn unselected(
         &self,
         target: &FailoverTarget,
@@ -275,7 +275,7 @@ impl<'a> Targets<'a> {
         let size = self.present_size(target, name, count)?;
         let declared = self.declared_size(target);
         let weighted = declared.map(|normal| WeightedSize { normal, counted: normal });
-        // Nobody scales in to no instance, or below the declared size, and expects the lookups to stay.
+        // Having no healthy instance, or fewer than the declared size, counts as a failure and never as a deliberate scale-in.
         let has_failures = size::missing(size, count) > 0
             && (size::failed(size, count) > 0 || count.healthy == 0 || declared.is_some());
         Ok((size, weighted.unwrap_or_else(|| size::weighted(size, count)), has_failures))
@@ -296,7 +296,8 @@ impl<'a> Targets<'a> {
             return Ok(size::first(count, view.failed_instances(&target.service, dc, whole)));
         };
 
-        // If the whole service has lost no instance, the last ones have only lost their tag, as in a planned switchover.
+        // The target is empty but the whole service is intact, so its instances have only lost
+        // their tag, as in a planned switchover.
         if count.total == 0
             && let Some(whole) = view.whole_size(&target.service, dc)
             && view.count(dc, &whole_lookup())?.healthy as u64 >= whole.instances.max(1)
@@ -306,7 +307,7 @@ impl<'a> Targets<'a> {
         Ok(if view.state(dc).is_some() { size::present(stored, count) } else { stored })
     }
 
-    /// A policy declares the sizes of the requested service or subset, and of no other.
+    /// Returns the size that the policy declares for a target. Declared sizes only apply to the requested service or subset.
     fn declared_size(&self, target: &FailoverTarget) -> Option<u64> {
         let requested = &self.plan.targets[0];
         let is_same = (&target.service, &target.selection.filter)

@@ -65,11 +65,11 @@ pub struct TargetStatus {
     pub stored: Option<u8>,
     /// Whether the stored ceiling waits for an operator if the return is manual.
     pub awaits_permission: bool,
-    /// Whether the cause of the stored ceiling has also moved the lookups of the callers beside the target.
+    /// Whether the cause of the stored ceiling has also moved the lookups of the callers in the target's own datacenter.
     pub has_lost_own_callers: bool,
 }
 
-/// Whether the instances of a target are confirmed. For a lost datacenter, [`TargetStatus::reachable`] says all.
+/// Whether the instances of a target are confirmed. For a lost datacenter, only [`TargetStatus::reachable`] matters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Evidence {
     #[default]
@@ -111,7 +111,7 @@ impl TargetStatus {
         self.may_answer(policy) && self.health(policy, self.normal) >= 1.0
     }
 
-    /// Returns whether the ceiling may rise. If the policy does not overflow, it waits for the failed instances.
+    /// Returns whether the ceiling may rise. If the policy does not overflow, enough of the failed instances must have recovered.
     pub fn has_recovered(&self, policy: &FailoverPolicy) -> bool {
         self.may_answer(policy) && (policy.overflows() || self.health(policy, self.counted) >= 1.0)
     }
@@ -176,7 +176,8 @@ impl TargetStatus {
         self.awaits_permission && policy.returns == ReturnMode::Manual
     }
 
-    /// Returns how much the target's own callers ask. A failure just after growth does not lower it.
+    /// Returns the demand of the callers in the target's datacenter, as a sum of weights. A failure
+    /// just after a scale-out does not lower it.
     pub fn demand(&self) -> u64 {
         self.normal.max(self.in_use)
     }
@@ -186,7 +187,8 @@ impl TargetStatus {
         self.normal.max(self.count.healthy_weight)
     }
 
-    /// With `spill`, one healthy instance replaces `min_healthy`, because the target may be smaller than that by design.
+    /// Returns whether the target meets `min_healthy`. With `spill`, one healthy instance is
+    /// enough, because the target may be smaller than `min_healthy` by design.
     fn may_answer(&self, policy: &FailoverPolicy) -> bool {
         if policy.mode == FailoverMode::Spill {
             self.is_usable()

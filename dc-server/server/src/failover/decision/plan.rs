@@ -74,8 +74,9 @@ pub fn plan_subject(
     }
 }
 
-/// Returns the other datacenters by distance, up to the one that makes `limit` which can take lookups. A datacenter that cannot be
-/// reached does not count, and neither does one with a ceiling in `record`: the next one must answer until the return is over.
+/// Returns the other datacenters by distance, until the list has `limit` datacenters that can take
+/// lookups. An unreachable datacenter is listed but not counted. The same holds for one with a
+/// ceiling in `record`, because the next datacenter must answer until the lookups have moved back.
 fn nearest(
     view: &FederationView,
     record: Option<&ServiceFailover>,

@@ -1,7 +1,8 @@
 //! Divides the lookups among the targets of a policy. Pure functions.
 //!
-//! The callers beside each target ask as much as its normal size. The *load* of a target is what it gets, divided by its healthy
-//! capacity, so 1 is normal. Its *room* is what it can still take up to a load of [`LOAD_MAX`].
+//! The demand of the callers in a target's datacenter is assumed to equal the target's normal size.
+//! The *load* of a target is the demand that it gets, divided by its healthy capacity, so 1 is
+//! normal. Its *room* is what it can still take up to a load of [`LOAD_MAX`].
 //!
 //! 1. The first target that has a size keeps its ceiling. With `weights`, each target keeps that part of its weight.
 //! 2. The other targets take their ceiling of the rest, up to their room. One that lacks instances takes nothing yet.
@@ -28,17 +29,17 @@ pub(crate) const EPSILON: f64 = 1e-9;
 /// A load above this is an overload. Capacity planned for the loss of one of two datacenters carries twice its normal load.
 pub(crate) const LOAD_MAX: f64 = OVERLOAD_PERCENT as f64 / 100.0;
 
-/// Why a target gets no more than its ceiling, even if others are overloaded. If all targets have a hold, the lightest gives way.
-/// The fields are compared in their order, so the first one weighs most. The default is no hold.
+/// The reasons why a target gets no more than its ceiling, even if other targets are overloaded. If all targets have a hold, the
+/// weakest hold is overridden. Holds are compared field by field, so the first field is the strongest. The default is no hold.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Hold {
     cannot_answer: bool,
     is_blocked: bool,
-    /// Below a number in `min_healthy`.
+    /// The target has fewer healthy instances than an absolute number in `min_healthy`.
     is_below_number: bool,
     awaits_operator: bool,
     is_drained: bool,
-    /// Errors, a bad line, or instances whose confirmation is awaited.
+    /// The target returns errors, its datacenter is degraded, or its instances await confirmation.
     is_doubtful: bool,
 }
 
@@ -46,7 +47,7 @@ pub(crate) struct Hold {
 pub(crate) struct Division {
     /// Each target's part of the lookups, from 0 to 1.
     pub(crate) shares: Vec<f64>,
-    /// The lightest hold of any target.
+    /// The weakest hold of any target.
     pub(crate) hold: Hold,
     /// The part of the lookups for which no target had room.
     pub(crate) excess: f64,
@@ -55,16 +56,17 @@ pub(crate) struct Division {
     demand: Demand,
 }
 
-/// What the callers of all datacenters ask, as sums of weights.
+/// The demand of the callers in all datacenters, as sums of weights.
 #[derive(Debug, Clone)]
 struct Demand {
-    /// What the callers of this decision ask.
+    /// The demand of the callers for which this decision is made.
     asked: f64,
-    /// The part of that which is meant for each target.
+    /// The fraction of `asked` that is first offered to each target.
     offers: Vec<f64>,
-    /// What each target keeps of the lookups of other callers, which are beside it.
+    /// The demand that each target keeps from the callers in its own datacenter, if they are not the callers of this decision.
     others: Vec<f64>,
-    /// The part of all moving lookups that belongs to these callers. They get that part of each room.
+    /// The fraction of all moving lookups that comes from the callers of this decision. They get
+    /// that fraction of each target's room.
     part: f64,
 }
 
@@ -157,7 +159,8 @@ impl Division {
                 |at: &usize| ceilings[*at].value() < 1.0 && division.shares[*at] > before[*at];
             division.relieves_others = takers.len() > 1 && takers.iter().any(exceeds);
         } else {
-            // These targets answer as if they had no hold. Below a number, none takes anything by itself, so all answer together.
+            // These targets answer as if they had no hold. Targets below the number in `min_healthy` take
+            // nothing in this loop, so `spread` divides the lookups among all of them.
             for at in takers.iter().copied() {
                 let kept = division.shares[at];
                 division.give(at, (kept + division.rest()) * ceilings[at].instances - kept);
@@ -169,7 +172,8 @@ impl Division {
         division
     }
 
-    /// Returns the load of each target, if other callers divide their moving lookups like these. It is 0 without a healthy instance.
+    /// Returns the load of each target, assuming that the callers in other datacenters divide their
+    /// moving lookups in the same way. A target without a healthy instance has a load of 0.
     pub(crate) fn loads(&self, targets: &[TargetStatus]) -> Vec<f64> {
         let load = |(at, target): (usize, &TargetStatus)| {
             f64::from(target.is_usable()) * self.taken(at)
@@ -252,13 +256,14 @@ impl Demand {
             return Self { asked, offers, others, part: 1.0 };
         }
 
-        // Callers without instances of their own are part of the demand for which their first target is sized.
+        // If the callers have no local instances, they count as part of the demand of the first target that has any.
         let first = targets.iter().position(|target| target.capacity() > 0).unwrap_or(0);
         let asked = targets[first].demand().max(1) as f64;
         let own_moving = (asked * (1.0 - ceilings[first].value())).max(EPSILON);
         let mut moving = own_moving;
         for (at, target) in targets.iter().enumerate().filter(|(at, _)| *at != first) {
-            // The other limits only describe the connection between these callers and the target.
+            // Only these limits also move other callers. The remaining limits describe the
+            // connection from this decision's callers.
             let Ceiling { instances, drain, stored, .. } = ceilings[at];
             let stored = if target.has_lost_own_callers { stored } else { 1.0 };
             others[at] = size(target) * instances.min(drain).min(stored);
@@ -268,7 +273,8 @@ impl Demand {
         Self { asked, offers, others, part: own_moving / moving }
     }
 
-    /// Returns the demand that a target gets with a share of 1. Callers come first at the target that is meant for them.
+    /// Returns the demand that a target gets with a share of 1. At a target that they are offered first, the callers of
+    /// this decision count alone; at any other target, the moving lookups of other callers are added.
     fn per_share(&self, at: usize) -> f64 {
         if self.offers[at] > 0.0 { self.asked } else { self.asked / self.part }
     }

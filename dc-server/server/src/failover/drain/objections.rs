@@ -42,7 +42,7 @@ pub fn objections(facts: &ReadinessFacts<'_>, services: &[String]) -> Vec<Findin
             ReadinessRule::Nowhere | ReadinessRule::Unconfirmed | ReadinessRule::Path => {
                 is_drained(&finding.subject)
             }
-            // Any token can claim errors or fill its share of a table. That must not block a drain.
+            // Any token can report errors or fill its quota of a table, and that alone must not block a drain.
             ReadinessRule::Errors => {
                 is_drained(&finding.subject) && finding.answer == Readiness::No
             }

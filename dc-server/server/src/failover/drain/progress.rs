@@ -344,7 +344,7 @@ fn start(
     let DrainOptions { over, expires, services, reason, overrides, practice, .. } = options;
     check_over(*over)?;
     if practice.is_some() && known.is_active() && known.practice.is_none() {
-        // The end of the practice would end the drain.
+        // A practice must not replace an active drain, because the end of the practice would also end the drain.
         let dc = &known.datacenter;
         let state = known.state;
         return Err(format!(

@@ -36,7 +36,7 @@ pub struct ReceiverWatch {
 struct Expected {
     /// The highest healthy number since the last reset.
     highest: usize,
-    /// The same, but no more than are registered.
+    /// The value of `highest`, capped at the number of registered instances.
     registered: usize,
 }
 
@@ -95,7 +95,7 @@ impl ReceiverWatch {
                 && self.receivers.get(service).is_some_and(|receivers| receivers.contains(dc))
             {
                 *healthy_sum += count.healthy;
-                // The normal size decides whether deregistered instances are missing.
+                // Deregistered instances only count as missing after a collapse, which is judged by the normal size.
                 *expected_sum +=
                     if self.collapsed.contains(service) { highest } else { registered };
             }
@@ -104,7 +104,7 @@ impl ReceiverWatch {
         let shortage = |(service, (healthy, expected)): (&FoldedKey, (usize, usize))| {
             (healthy * 100 < expected * SHORTAGE_PERCENT).then(|| Shortage {
                 service: service.to_string(),
-                // The text stays in the status after these instances have recovered.
+                // The text is in the past tense because it stays in the status after the instances have recovered.
                 text: format!("{service}: the passing instances that take over fell to {healthy} of {expected}"),
                 is_collapse: self.collapsed.contains(service),
             })

@@ -59,7 +59,8 @@ impl DrainRequests {
         self.statuses(request, drains.cloned().collect(), |drain| self.latest(drain), access).await
     }
 
-    /// Returns the present version of a drain, unless that version is drained: the forecast for an earlier one cannot confirm it.
+    /// Returns the stored version of a drain, which may be newer than `drain`. If that version is in the state `Drained`, returns
+    /// `drain` instead, because the forecast was made for the earlier version and cannot confirm the new state.
     fn latest(&self, drain: DatacenterDrain) -> DatacenterDrain {
         let state = self.context.raft.view().load();
         let stored = state.drains().get(&drain.datacenter);

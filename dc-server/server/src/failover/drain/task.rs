@@ -99,7 +99,7 @@ impl DrainCoordinator {
 
             let view = self.requests.failover.view();
             for drain in view.rules().drains().all() {
-                // The record of a drain outlives its datacenter.
+                // The record of a drain remains after its datacenter is gone, but the metric must not.
                 let label = [drain.datacenter.as_str()];
                 if view.datacenters().iter().any(|dc| dc.name == drain.datacenter) {
                     metrics.share.with(label).set(f64::from(drain.share));
@@ -228,7 +228,7 @@ impl DrainCoordinator {
         }
     }
 
-    /// Returns whether another datacenter than the `drained` one has not recovered from what may be a pause.
+    /// Returns whether a datacenter other than `drained` is in an outage that may still turn out to be a short pause.
     fn is_interrupted(&self, view: &FederationView, drained: &Datacenter) -> bool {
         let now = self.requests.failover.start.elapsed();
         view.datacenters().iter().filter(|dc| dc.name != *drained).any(|dc| {
@@ -308,7 +308,7 @@ impl DrainCoordinator {
 }
 
 impl DrainMemory {
-    /// Begins the watches anew if somebody else has changed the drain, usually an operator.
+    /// Resets the watches of receivers and objections if someone else has changed the drain, usually an operator.
     fn follow(&mut self, drain: &DatacenterDrain) {
         if self.version != drain.version && self.attempted.as_ref() != Some(drain) {
             self.receivers.reset();

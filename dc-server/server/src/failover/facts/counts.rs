@@ -25,7 +25,7 @@ use crate::query::{self, StateVersion};
 /// How long an instance may be away for a restart. This is below a minute, so that the status shows every failure within one.
 pub(crate) const RESTART_TIME: Duration = Duration::from_secs(45);
 
-/// Clones share their data, so each view can have one.
+/// The instance counts of all services. Clones share their data, so each view can cheaply have its own.
 #[derive(Debug, Clone, Default)]
 pub struct InstanceCounts {
     /// Each decision reads several entries of a service, so they are stored together, behind a fast hash.
@@ -115,7 +115,8 @@ impl CountWriter {
         let known = self.counts.get(dc, service);
         let unchanged = known.filter(|entry| entry.count.newest >= count.newest);
         let registered_at = unchanged.map_or(now, |entry| entry.registered_at);
-        // Failures that are there from the start may be of any age.
+        // If instances have already failed when the service is first counted, the age of the
+        // failure is unknown, so it is not a restart.
         let restart_end =
             known.map_or(now, |entry| entry.restart_end.unwrap_or(now + RESTART_TIME));
         let levels = known.into_iter().flat_map(|entry| entry.recent_levels(now));

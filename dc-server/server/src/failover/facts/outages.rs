@@ -1,5 +1,5 @@
-//! What a server remembers of the outages of other datacenters, and what their mirrors are worth. Pure. Points in time
-//! count from the start of the server.
+//! Tracks the outages of other datacenters, and how far their mirrors can be trusted. Pure
+//! functions. Points in time count from the start of the server.
 //!
 //! A datacenter that is reachable again has not confirmed anything yet: its servers may have returned without the other
 //! machines. So its mirror only counts again when it shows a state from after the outage.
@@ -48,7 +48,7 @@ struct Observed {
 impl MirrorState {
     /// Returns the state of a mirror by its age alone.
     pub(crate) fn of(age: Duration, health: DatacenterHealth, limits: StalenessLimits) -> Self {
-        // A lower setting only means that `?stale` reads should ask the datacenter itself.
+        // A setting below the default only sends more `?stale` reads to the datacenter itself. It must not affect failover.
         let fresh = limits.fresh.max(StalenessLimits::DEFAULT.fresh);
         let is_reachable = health.accepts_requests();
         if is_reachable && age <= fresh {

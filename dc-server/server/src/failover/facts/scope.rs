@@ -24,7 +24,8 @@ use topology::Datacenter;
 
 use super::subject::{FailoverSubject, ServiceSubject};
 
-/// No name of a service or a datacenter has this character, and the description of a scope escapes it.
+/// Separates the target from the scope in a name. Service and datacenter names cannot contain it,
+/// and scope descriptions escape it.
 const SEPARATOR: char = '\0';
 
 /// Returns the scope of a lookup. The default subset is the same as the whole service, and neither the order nor the letter

@@ -18,10 +18,11 @@ use std::time::Duration;
 use api::failover_policy::InstanceCount;
 use state::sizes::TargetSize;
 
-/// Longer than the overlap of most deployments.
+/// How long additional instances must be healthy before the size rises. It is longer than the overlap of most deployments.
 const GROWTH_TIME: Duration = Duration::from_secs(10 * 60);
 
-/// A new target has started when no instance has been added for this long. Later instances may be the surge of a rolling update.
+/// A new target has finished starting when no instance has been added for this long. Later
+/// instances may be the surge of a rolling update.
 const START_GAP: Duration = Duration::from_secs(60);
 
 /// A size as sums of the present weights of the instances.
@@ -33,10 +34,10 @@ pub(crate) struct WeightedSize {
     pub(crate) counted: u64,
 }
 
-/// The timers of one target. A new leader begins them again.
+/// The timers of one target. They restart when the leader changes.
 #[derive(Debug, Default)]
 pub(crate) struct SizeTimers {
-    /// Until then, the target is new and its size rises at once.
+    /// Until this time, the target counts as new, and its size rises without delay.
     new_until: Option<Duration>,
     /// Numbers above the size, in ascending order, each with the time since which that many instances have been healthy.
     levels: Vec<(u64, Duration)>,
@@ -63,7 +64,7 @@ pub(crate) fn present(stored: TargetSize, count: InstanceCount) -> TargetSize {
     let gone = stored.instances.saturating_sub(healthy + failed - still_spare);
     let removed = if healthy >= stored.instances { 0 } else { stored.removed.max(gone) };
 
-    // Nobody scales in to no instance, so an emptied target needs its whole size.
+    // Removing all instances is never a deliberate scale-in, so an emptied target still needs its whole size.
     let needed = stored.instances - if removed < stored.instances { removed } else { 0 };
     let spare = if healthy >= needed { failed } else { still_spare };
     resized(TargetSize { spare, removed, ..stored }, stored.instances, count)

@@ -88,7 +88,8 @@ impl FailoverSubject {
             &lookup.selection;
         match &lookup.subject {
             LookupSubject::Health { service, passing } if !no_failover => {
-                // Monitoring asks for the instances that fail. That is no set of instances that could need a failover.
+                // Ignore conditions on the check status: monitoring uses them to list failing
+                // instances, and such a selection must not fail over.
                 let expression = without_check_status(filter);
                 let is_filtered =
                     !(tags.is_empty() && node_meta.is_empty() && expression.is_empty());
@@ -136,7 +137,8 @@ impl FailoverSubject {
         self.as_service().is_some_and(|lookup| lookup.target.standby)
     }
 
-    /// A prepared query counts its healthy instances by its own rule for checks instead.
+    /// Returns whether a service lookup accepts instances with warnings; `false` for a prepared
+    /// query, which has its own rule for checks.
     pub fn accepts_warnings(&self) -> bool {
         self.as_service().is_some_and(|lookup| !lookup.passing)
     }

@@ -56,7 +56,7 @@ pub struct FederationView {
     is_last_resort: bool,
 }
 
-/// What a server knows beside its state and its mirrors.
+/// The inputs of decisions that are neither in the server's state nor in its mirrors.
 #[derive(Debug, Clone, Default)]
 pub struct Observations {
     pub counts: InstanceCounts,
@@ -69,7 +69,7 @@ pub struct Observations {
     pub outages: Outages,
     /// [`FederationView::awaits_earlier_waits`] at the last observation, to notice its end.
     pub awaited_earlier_waits: bool,
-    /// Whether this server has run long enough to have met all datacenters.
+    /// Whether this server has run long enough to have discovered all datacenters.
     pub knows_federation: bool,
 }
 
@@ -221,14 +221,15 @@ impl FederationView {
         self.observations.outages.pause_end(dc, self.health(dc), now)
     }
 
-    /// Returns whether the callers' datacenter was rebuilt, and has yet to learn which of its targets were waiting.
+    /// Returns whether the callers' datacenter was rebuilt, and does not know yet which of its
+    /// targets were waiting for lookups to move back.
     pub fn awaits_earlier_waits(&self) -> bool {
         self.state(self.home()).and_then(|state| state.rebuild()).is_some_and(|rebuild| {
             rebuild.earlier.is_federated && rebuild.global_records == GlobalRecords::Unknown
         })
     }
 
-    /// Returns a datacenter in which a service had instances, and which this server may only not have met since its start.
+    /// Returns a datacenter in which a service had instances, and which this recently started server may not have discovered yet.
     pub fn unmet_datacenter(&self, service: &Text) -> Option<Datacenter> {
         let sizes = self.sizes(service).filter(|_| !self.observations.knows_federation)?;
         let names = sizes.targets.iter().map(|(name, _)| scope::datacenter_of(name));
@@ -329,7 +330,7 @@ impl FederationView {
         lookup: &CatalogLookup,
     ) -> Result<InstanceCount, RpcError> {
         let Some(state) = self.state(dc) else { return Ok(InstanceCount::default()) };
-        // Visiting the instances would be most of the cost of a decision.
+        // Use the cached count if possible, because visiting the instances would be most of the cost of a decision.
         if let LookupSubject::Health { service, .. } = &lookup.subject
             && lookup.selection == Selection::default()
             && let Some(count) = self.counts().current(dc, state, &fold(service))

@@ -50,7 +50,7 @@ pub(crate) fn stranded(view: &FederationView) -> Vec<Text> {
         working.peek().is_some()
             && working.all(|entry| view.health(&entry.dc) == DatacenterHealth::Lost)
     });
-    // A proxy says nothing about its service, which may also run elsewhere without one.
+    // Leave out proxies: their service may also run in another datacenter without a proxy.
     let names = stranded.filter_map(|(service, entries)| {
         name_for_callers(view, service, entries).filter(|name| fold(name) == *service)
     });
@@ -80,7 +80,8 @@ fn name_for_callers(
     name.filter(|name| !is_internal_service(name))
 }
 
-/// Deregistered instances leave no failing check behind, but they are missing from a size that the policy declares.
+/// Returns whether a service may be below a size that its policy declares. Deregistered instances
+/// leave no failing check that would show this.
 fn may_lack_declared_size(
     view: &FederationView,
     service: &Text,

@@ -303,7 +303,7 @@ fn by_key(services: &[Text]) -> BTreeMap<FoldedKey, Text> {
     services.iter().map(|name| (fold(name), name.clone())).collect()
 }
 
-/// `listed` has the `services` of the request.
+/// Returns the services that the forecast must cover. `listed` holds the `services` of the request, by their names in lower case.
 fn wanted<'a>(explain: &'a FailoverExplain, listed: &'a BTreeMap<FoldedKey, Text>) -> Services<'a> {
     match &explain.service {
         Some(service) => Services::One(service),

@@ -71,9 +71,9 @@ pub type AvailableWeights = BTreeMap<Text, BTreeMap<Datacenter, u64>>;
 #[derive(Debug, Clone, Copy)]
 pub enum Services<'a> {
     All,
-    /// With the sizes of all its targets.
+    /// One service. Its forecast lists the sizes of all its targets.
     One(&'a Text),
-    /// By their names in lower case.
+    /// The listed services, by their names in lower case.
     These(&'a BTreeMap<FoldedKey, Text>),
 }
 
@@ -135,7 +135,7 @@ pub fn forecast(
         }
     }
 
-    // A lookup with `?passing` may also be in use.
+    // Remove duplicates: a lookup with `?passing` that was added above may also be among the used lookups.
     let mut listed = BTreeSet::new();
     lookups.retain(|lookup| {
         listed.insert((lookup.service.to_lowercase(), lookup.answers.lookup.clone()))

@@ -83,7 +83,7 @@ fn examine(
 ) -> Result<Vec<LookupReport>, RpcError> {
     let mut reports = Reports::default();
     let forecast = forecast(view, Services::These(services), &[], &[])?;
-    // A selection without instances only matters if somebody asks for it.
+    // A tag or subset without instances is only reported if a caller asks for it.
     let selections = forecast.lookups.into_iter().filter(|lookup| !lookup.answers.now.is_empty());
     for ServiceForecast { service, answers, .. } in forecast.services.into_iter().chain(selections)
     {
@@ -145,7 +145,8 @@ impl Reports {
             let Ok(Some((plan, _))) = plan_subject(view, subject) else { return };
             resolved = resolved_target(view, subject, &plan.targets[0]);
             places = find_places(view, subject, plan.targets);
-            // A resolver with a typing error leads past the instances that the caller means.
+            // A typo in a resolver can redirect away from the instances that the caller wants, so
+            // also look under the requested name.
             if places.is_empty() && resolved.is_some() {
                 places = find_places(view, subject, vec![whole_target(service, subject)]);
             }
@@ -158,7 +159,7 @@ impl Reports {
             Some(whole) if !forecast::differs(subject, &answers, &whole.caller.answers) => {
                 whole.asked = true;
                 whole.resolved = resolved;
-                // A selection may have fewer places than the other lookups that this report stands for.
+                // The report covers several lookups, and one with a selection may find fewer places, so keep the longest list.
                 if places.len() > whole.places.len() {
                     whole.places = places;
                 }

@@ -216,7 +216,7 @@ fn findings_without_datacenter(facts: &ReadinessFacts<'_>) -> Vec<Finding> {
     {
         let mut lost = lost_lookups(facts, service);
         let capacity = lost.is_empty().then(|| capacity::finding(facts, service)).flatten();
-        // Whether the lookups would fail is not known then.
+        // With unconfirmed instances, it is not known whether the lookups would fail, so that finding replaces the others.
         if let Some(finding) = unconfirmed::finding(facts, service, !lost.is_empty()) {
             lost = vec![finding];
         } else {

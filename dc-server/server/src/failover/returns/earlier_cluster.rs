@@ -1,5 +1,5 @@
-//! Brings the waits of an earlier cluster back to a rebuilt datacenter. Its backup may be older than they are, but the other
-//! datacenters have mirrored them.
+//! Restores the pending returns of a rebuilt datacenter: the targets that were waiting for their lookups to
+//! move back. Its backup may be too old to have them, but the other datacenters have mirrored them.
 //!
 //! Until then, the local instances are held back, because any of them may have been waiting
 //! ([`FederationView::awaits_earlier_waits`](crate::failover::facts::view::FederationView::awaits_earlier_waits)).
@@ -14,7 +14,8 @@ use crate::{
     failover::usage::UsageReport,
 };
 
-/// Stores the waits that the other datacenters know of, as the leader. A datacenter that does not answer is left out.
+/// Fetches the pending returns that the other datacenters have mirrored, and stores them. Only the
+/// leader calls this. A datacenter that does not answer is left out.
 pub(crate) async fn adopt_earlier_waits(context: &Context) -> Result<(), RpcError> {
     let request = |dc: &Datacenter| RpcRequest {
         dc: Some(dc.clone()),

@@ -1,4 +1,4 @@
-//! A short pause costs a short time. Pure, called by the leader.
+//! Lets lookups move back at once after a short outage, called a *pause*. Pure functions, called by the leader.
 //!
 //! A target is interrupted by an outage of its datacenter, or because its instances become unconfirmed, as in a restart of
 //! its servers. Lookups leave it at once, and the leader stores its ceiling, because nobody knows yet how long that will
@@ -24,7 +24,7 @@ use crate::failover::{
     facts::outages::PAUSE_MAX,
 };
 
-/// A target gets its ceiling back this often in a row, if each time follows the last one within [`FLAPPING_TIME`].
+/// How many times in a row a target gets its ceiling back, where "in a row" means within [`FLAPPING_TIME`] of the last time.
 const RESTORES_MAX: u8 = 2;
 const FLAPPING_TIME: Duration = Duration::from_secs(60);
 
@@ -91,7 +91,8 @@ impl PausedTargets {
                 self.pauses.entry(candidate.name.clone()).or_insert_with(pause);
             }
 
-            // The pause may have begun under another mark, and its ceiling need not fall again.
+            // The instances may have been unconfirmed for another reason when the pause began, so
+            // extend it even if the ceiling does not fall again.
             if has_expired_local_lease(candidate)
                 && let Some(pause) = self.pauses.get_mut(&candidate.name)
             {
@@ -106,7 +107,8 @@ impl PausedTargets {
     }
 }
 
-/// After an outage, a datacenter may still be degraded for a moment. A few instances that stay unconfirmed do not count.
+/// Returns whether a target is unreachable, degraded or unconfirmed. Degraded counts because a datacenter may
+/// stay so for a moment after an outage. A few unconfirmed instances do not count if the others are enough.
 fn is_interrupted(policy: &FailoverPolicy, Candidate { status, .. }: &Candidate) -> bool {
     let lacks_evidence = match status.evidence {
         Evidence::Confirmed => false,

@@ -17,7 +17,7 @@ use state::failovers::ReturnPhase;
 pub(super) enum ReturnEvent {
     /// An operator runs `causeway failover return`.
     Permission,
-    /// The hold-down time is over, or the time for one step.
+    /// The hold-down time or the interval between two steps has passed.
     Step,
     /// The ceiling has reached another limit, and cannot rise further for now.
     Stall,

@@ -182,8 +182,8 @@ fn is_needed(
         // target is complete and may take its lookups back.
         !may_rise
     } else {
-        // A datacenter can drop back among the nearest ones during an outage, or with the first round trips after it, and
-        // then move up again. So its return goes on while the requested target does not answer all lookups.
+        // The ranking of the nearest datacenters is unstable during an outage and just after it, so a substitute may only be
+        // unneeded for a moment. Its return therefore continues while the requested target does not answer all lookups.
         let is_out = !target.reachable || target.evidence != Evidence::Confirmed;
         let goes_on = (is_out || may_rise || awaits_operator) && shares[0] < 1.0 - EPSILON;
         // The instances of a rebuilt datacenter may not have registered yet.

@@ -1,7 +1,7 @@
 //! Decides which records a service should have: the sizes of its targets ([`crate::failover::facts::size`]) and their ceilings
 //! ([`super::progress`]), for the whole service and for each scope in use. Pure functions, called by the leader.
 //!
-//! Records end with their subject: a service without any instance, a scope that nobody looks up, a removed datacenter.
+//! A record is removed when its service has no instance left, its scope is no longer looked up, or its datacenter is removed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,7 +57,7 @@ pub(crate) struct RecordFacts<'a> {
     pub(crate) now: Duration,
 }
 
-/// The default is a service without records.
+/// The records that a service should have. The default value stands for a service without records.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceRecords {
     pub(crate) failover: Option<ServiceFailover>,
@@ -68,12 +68,12 @@ pub(crate) struct ServiceRecords {
     pub(crate) depends_on_drains: bool,
 }
 
-/// The timers of a service. A new leader begins them again.
+/// The timers of a service. They restart when the leader changes.
 #[derive(Debug, Default)]
 pub(crate) struct ServiceTimers {
-    /// By the description of the scope.
+    /// The timers of the returns, by the description of their scope.
     returns: BTreeMap<String, ProgressMemory>,
-    /// By the name of the target.
+    /// The timers of the sizes, by the name of their target.
     sizes: BTreeMap<Text, SizeTimers>,
     /// When the records of each scope without instances end, by its description.
     retirements: BTreeMap<String, Duration>,
@@ -243,8 +243,8 @@ impl RecordFacts<'_> {
         ceilings
     }
 
-    /// A lost datacenter may drop out of the nearest ones, and so out of the plan. Its ceiling stays, so that its lookups
-    /// still return by the rules.
+    /// Returns whether a stored ceiling must stay although its target is no longer in the plan. A lost
+    /// datacenter may drop out of the nearest ones, but its lookups must still move back by the usual rules.
     fn is_awaited(&self, targets: &ScopeTargets, stored: &StoredCeiling) -> bool {
         targets.candidates.iter().all(|candidate| candidate.name != stored.target)
             && scope::scope_of(&stored.target) == scope::describe(&targets.scope)

@@ -108,7 +108,8 @@ impl Surveyor {
 
         reported.retain(|service, scopes| {
             scopes.retain(|_, at| now < *at + SCOPE_GRACE);
-            // The sizes of a service end with its last instance.
+            // Forget services without a policy. Stored sizes show a policy, but end with the last
+            // instance, so a resolver counts too.
             let has_policy = state.sizes().get(service).is_some()
                 || state.config_entries().resolver(service).is_some();
             has_policy && !scopes.is_empty()
@@ -116,7 +117,7 @@ impl Surveyor {
 
         let view = self.failover.view();
         for (service, scopes) in reported.iter_mut().filter(|(_, all)| all.len() > SCOPES_MAX) {
-            // Filters may contain regular expressions.
+            // This may take long, because filters may contain regular expressions.
             in_place(|| limit_scopes(&view, service, scopes));
         }
     }
@@ -167,7 +168,7 @@ fn limit_scopes(
     }
 }
 
-/// A new leader continues with the scopes of its predecessor.
+/// Returns the scopes that have stored sizes, so that a new leader continues with the scopes of its predecessor.
 fn stored_scopes(state: &ReplicatedState) -> Reported {
     let now = Instant::now();
     let with_scopes = state.sizes().all().filter(|(_, sizes)| !sizes.scopes.is_empty());

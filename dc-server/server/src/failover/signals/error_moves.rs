@@ -107,7 +107,8 @@ pub(super) fn next(
 
     let next = match facts.evidence[facts.source].outlook(Observer::has_recovered) {
         Outlook::Errors(rate) => advance(known, rate, facts),
-        // One of two callers that confirmed the errors may be gone for good, so a single one suffices in the end.
+        // A recovery normally needs confirmation. But one of the two callers that confirmed the
+        // errors may be gone for good, so a single caller suffices after `RETRY_AFTER`.
         Outlook::Recovered { is_confirmed } => {
             Some(known).filter(|_| !is_confirmed && facts.unchanged_for < RETRY_AFTER)
         }

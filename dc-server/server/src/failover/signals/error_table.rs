@@ -54,11 +54,11 @@ pub(super) struct ErrorTable {
     created: BTreeMap<Reporter, usize>,
     /// The total number of observers in `targets`.
     observers: usize,
-    /// The services of which errors found no room, and when that last happened.
+    /// The services whose error reports were dropped because the table was full, and when that last happened.
     dropped: BTreeMap<FoldedKey, Duration>,
 }
 
-/// How much the errors of a target matter, the most first.
+/// How much the errors of a target matter, in descending order of importance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Suspicion {
     /// The service itself, a trusted token or two tokens report them.
@@ -104,7 +104,8 @@ impl ErrorTable {
                 let is_over_quota = !is_own && self.is_over_quota(reporter, 1.0);
                 if is_over_quota || (!is_own && self.observers >= OBSERVERS_MAX) {
                     count_overflow("error_reports");
-                    // A token that exceeds its own quota only casts doubt on its own service.
+                    // If a token exceeds its quota, only its own service is marked as having
+                    // dropped errors, not the service that it reports on.
                     let affected = if is_over_quota { &own } else { &key };
                     if has_errors && has_instances(affected) {
                         self.dropped.insert(affected.0.clone(), now);
@@ -135,8 +136,8 @@ impl ErrorTable {
         reporter != Reporter::Trusted && created as f64 >= part * TOKEN_OBSERVERS_MAX as f64
     }
 
-    /// Returns whether a target has room for a new caller. If it is full, a silent caller leaves, or one without errors if
-    /// the new one has errors. So a rejected caller would only have repeated what others report.
+    /// Returns whether a target has room for a new caller. If the target is full, evicts a silent caller, or a caller
+    /// without errors if the new one has errors. So a rejected caller would only have repeated what others report.
     fn make_room(
         &mut self,
         key: &LimitKey,
@@ -248,7 +249,8 @@ impl ErrorTable {
         services
     }
 
-    /// The tokens take turns, so that the many targets of one token displace none of another. Past errors come last.
+    /// Ranks the targets with errors. The ranking alternates between the tokens, so that one token
+    /// with many targets cannot displace the targets of another. Past errors come last.
     fn ranking(&mut self) -> &[(LimitKey, Suspicion)] {
         self.ranking.get_or_insert_with(|| {
             let mut turns = BTreeMap::<_, usize>::new();

@@ -34,15 +34,15 @@ const MISSING_ERRORS: f64 = 14.0;
 /// A rate is clearly worse than another one if it is more than this many times as high.
 const CLEARLY_WORSE: f64 = 3.0;
 
-/// For the readiness, so is a rate that is higher by this much. No rate is three times as high as 40 %.
+/// For the readiness check, a rate is also clearly worse if it is higher by this margin, because a
+/// usual rate such as 40 % cannot triple.
 const CLEARLY_WORSE_MARGIN: f64 = 0.25;
 
 /// How many samples in a row must have errors before they are a finding of the readiness. Moving lookups needs
 /// [`SAMPLES_MAX`], but pausing a drain costs less.
 const FINDING_SAMPLES: usize = 2;
 
-/// Errors that have not lasted long enough for a finding leave the readiness unknown from this rate on. Chance does not
-/// reach it.
+/// From this rate on, errors that are too recent for a finding make the readiness unknown. Random errors do not reach this rate.
 const EARLY_RATE_MIN: f64 = 0.25;
 
 /// The token of a report.
@@ -111,7 +111,7 @@ pub(super) enum Outlook {
     Errors(f64),
     /// The reports are too few, or too old, to tell.
     Undecided,
-    /// An observer has seen them end, and those that may still see them could not confirm them.
+    /// An observer has seen the errors end, and the remaining observers are not enough to confirm that they continue.
     Recovered { is_confirmed: bool },
 }
 
@@ -119,9 +119,9 @@ pub(super) enum Outlook {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum ReceiverErrors {
     Confirmed(f64),
-    /// They were confirmed, and since then reports have been missing.
+    /// The errors were confirmed, but no reports have arrived since.
     LastKnown(f64),
-    /// They are reported, but by too few observers or of too few requests. The service does not contradict them.
+    /// The errors are reported, but by too few observers or for too few requests. The service does not contradict them.
     Claimed(f64),
 }
 
@@ -144,7 +144,8 @@ impl Evidence {
         Self { observers: local.iter().chain(remote).cloned().collect(), stored_rate: 0.0 }
     }
 
-    /// Takes all that these datacenters know. For the readiness, no observer may displace another one.
+    /// Combines all observers in the reports. The readiness check uses them all, so that no
+    /// observer can hide the errors of another.
     pub fn of_all<'a>(reports: impl Iterator<Item = &'a TargetObservers>) -> Self {
         let mut evidence = Self::default();
         for report in reports {

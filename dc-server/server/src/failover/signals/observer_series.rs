@@ -75,7 +75,8 @@ impl ObserverSeries {
         if counts.is_empty() {
             return;
         }
-        // The open sample stays, so that even a request now and then completes it.
+        // After a silence, only the completed samples are discarded. The open sample stays, so that
+        // even rare requests eventually complete it.
         if !self.is_current(now) {
             self.samples.clear();
         }

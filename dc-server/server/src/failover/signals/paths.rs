@@ -4,10 +4,10 @@
 //! A *path* leads from this datacenter to the instances of a service in a remote one, by one or more routes
 //! ([`super::routes`]). A *probe* tries to connect by one route, and [`super::route_results`] judges the outcomes.
 //!
-//! A few agents check all paths, and the others wait as spares. Servers have places of their own, so they keep no
-//! client agent out. While the agents agree, a spare replaces the client agent that has served longest, so that in time
-//! every machine is tested. Agents without `path_checks.enabled` only check the paths of moved lookups that no other agent
-//! covers, and their failures count as those of one agent, which never makes lookups skip a datacenter.
+//! A few agents check all paths, and the others wait as spares. Servers have a separate limit, so they never displace a
+//! client agent. While the agents agree, a spare replaces the client agent that has served longest, so that in time
+//! every machine is tested. Agents without `path_checks.enabled` only check the paths of moved lookups that no other
+//! agent covers, and their failures count as those of one agent, which never makes lookups skip a datacenter.
 //!
 //! A probe uses TCP. So before a failure counts, a server in the instances' own datacenter finds out what they listen for.
 
@@ -32,7 +32,7 @@ use super::{
 
 /// Maximum number of checking client agents with the same scope of services, and of such servers.
 const AGENTS_PER_SCOPE_MAX: usize = 3;
-/// The same for all scopes together.
+/// Maximum number of checking client agents, and of checking servers, in all scopes together.
 const AGENTS_MAX: usize = 12;
 
 /// Maximum number of agents that check moved lookups. Each of them only checks the services of its own callers.
@@ -188,7 +188,7 @@ impl PathTable {
             && scope.services.iter().any(lacks_agents)
     }
 
-    /// Returns whether there is a place for an agent that checks all the time. It may take the place of another one.
+    /// Returns whether there is a slot for an agent that checks all the time. It may evict another agent to free one.
     fn make_place(
         &mut self,
         agent: Checker<'_>,
@@ -222,7 +222,8 @@ impl PathTable {
         scope: &ServiceScope,
         is_permitted: impl Fn(&ServicePath) -> bool,
     ) -> Option<Text> {
-        // Agents that disagree stay. Otherwise the evidence would leave, or only the blocked machines would remain.
+        // Replace no agent while the agents disagree. That could remove the agent that sees the
+        // failure, or leave only the blocked ones.
         let is_settled = self.paths.iter().all(|(path, routes)| {
             let checkers = checkers(&self.agents, path);
             routes.values().all(|route| route.results.is_settled(&checkers))
@@ -352,7 +353,7 @@ impl PathTable {
         }
         failures.sort_by_key(|(failure, _)| failure.agents.len());
 
-        // A route that nobody can test contradicts nothing, unless its callers are the only known ones.
+        // An untested route does not contradict a failure, unless it is the only route with known callers.
         let is_used = |caller: &Option<Text>| {
             caller.is_some() || routes.values().all(|route| route.caller.is_none())
         };
@@ -371,7 +372,7 @@ impl PathTable {
         }
         others.retain(|(_, caller)| is_used(caller));
 
-        // Of the assumed routes, callers use the one that works.
+        // If no route has a known caller, one open route is enough: callers are assumed to use the route that works.
         let is_open = |(verdict, _): &(PathVerdict, _)| *verdict == PathVerdict::Open;
         let has_callers = others.iter().any(|(_, caller)| caller.is_some());
         if others.iter().all(is_open) || (!has_callers && others.iter().any(is_open)) {
@@ -412,8 +413,8 @@ impl PathTable {
 }
 
 impl RouteState {
-    /// If even their own datacenter cannot connect to the instances, the fault may not be in the path. Only operators who have
-    /// turned the checks on get a finding for that.
+    /// Returns the verdict for one route. If even the instances' own datacenter cannot connect to them, the
+    /// fault may not be in the path. Such a failure is only a finding if an operator has enabled path checks.
     fn verdict(&self, route: PathRoute, checkers: &[Checker<'_>]) -> PathVerdict {
         let mut failure = match self.results.verdict(checkers) {
             PathVerdict::Failed(failure) => failure,

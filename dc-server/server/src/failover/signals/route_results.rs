@@ -24,10 +24,11 @@ use state::caller_limits::PathFailure;
 /// How often one of the agents probes a route. They take turns.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// More than one, so that a single lost connection does not fail a path.
+/// The number of consecutive failed probes after which an agent counts as failing. A single lost connection must not fail a path.
 const FAILURES_MIN: u32 = 2;
 
-/// This many probes take 16 to 24 s, which outlasts a short fault of one machine.
+/// After this many consecutive failed probes, one agent's failure counts although another agent can
+/// connect. The probes take 16 to 24 s, which outlasts a short fault of one machine.
 const LASTING_FAILURES: u32 = 8;
 
 /// How long a route is withheld from an agent that may not connect to its addresses.

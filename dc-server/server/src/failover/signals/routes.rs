@@ -128,7 +128,7 @@ impl MeshCallers {
             return routes;
         }
 
-        // Anybody may have declared the other callers, so the service's own route is tested in any case.
+        // No intention names these callers, and any service can declare itself a caller, so also test the service's own route.
         let own_proxy = first_proxy(view.home()).map(|instance| &instance.service().value.proxy);
         if own_proxy.is_none() && routes.is_empty() {
             routes.insert(PathRoute::Instances, None);

@@ -458,8 +458,8 @@ fn stored(view: &FederationView, key: &LimitKey) -> CallerLimit {
     view.rules().caller_limits().get(key).cloned().unwrap_or_default()
 }
 
-/// Returns whether a failure of a path is worth a write: it is new, more agents confirm it, it gains or loses its doubt, or some callers can connect
-/// again. Its text may differ with each probe.
+/// Returns whether a path failure is worth a Raft write: it is new, it has become confirmed, `is_doubtful` has changed,
+/// or it has changed between all callers and only some. The text is ignored, because it may differ with each probe.
 fn is_news(failure: &PathFailure, stored: Option<&PathFailure>) -> bool {
     stored.is_none_or(|stored| {
         (failure.is_confirmed() && !stored.is_confirmed())
@@ -468,7 +468,7 @@ fn is_news(failure: &PathFailure, stored: Option<&PathFailure>) -> bool {
     })
 }
 
-/// Returns the percentage to store for a confirmed error rate. The `known` one stays unless it is off by half.
+/// Returns the percentage to store for a confirmed error rate. The `known` percentage stays unless it is off by a factor of 1.5.
 fn next_percent(known: Option<u8>, rate: f64) -> Option<u8> {
     let percent = 100.0 * rate;
     let is_near = |known: &u8| (1.0 / 1.5..1.5).contains(&(percent / f64::from(*known)));
@@ -476,8 +476,8 @@ fn next_percent(known: Option<u8>, rate: f64) -> Option<u8> {
     known.filter(is_near).or(is_wanted.then_some(percent.round() as u8))
 }
 
-/// Returns whether another service may begin to move away from `dc`. At most [`MOVES_MAX`] targets move in
-/// all, and at most half of a datacenter's services, but always at least one. Counting the services takes long.
+/// Returns whether another service may begin to move away from `dc`. At most [`MOVES_MAX`] targets move in all, and at most half
+/// of a datacenter's services, but always at least one. `service_count` is a closure because counting the services is slow.
 fn has_room(
     moves: &BTreeMap<LimitKey, ErrorMove>,
     dc: &Datacenter,

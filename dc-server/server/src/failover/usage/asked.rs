@@ -1,7 +1,7 @@
 //! Which lookups the callers of this server have sent lately, and whether they have found instances.
 //!
-//! The status starts from this table: it only speaks of callers that exist, and it finds the lookups that fail
-//! although no instance has failed. Whether a lookup fails now is decided when the status is read, so a repair shows at once.
+//! The status uses this table to report only lookups that callers really send, and to find the lookups that fail although no
+//! instance has failed. Whether a lookup fails now is decided when the status is read, so a repair shows at once.
 //!
 //! The table is bounded, and prefers lookups that are repeated. It leaves out names that no service has had lately, and
 //! lookups whose token may not read the service.
@@ -32,7 +32,8 @@ use crate::failover::{
 
 const CALLER_TIME: Duration = Duration::from_secs(CALLER_MINUTES * 60);
 
-/// For this long after its last instance, a service that callers ask for is down. Afterwards, its name is unknown.
+/// For this long after its last instance is gone, a requested service is reported as down.
+/// Afterwards, its name counts as unknown.
 const LATELY: Duration = Duration::from_secs(60 * 60);
 
 /// An entry is written at most this often, unless its answer changes.
@@ -46,7 +47,7 @@ const REMOTE_LOOKUPS_MAX: usize = 200;
 
 pub(crate) struct AskedTable {
     lookups: ByteCache<AskedKey, Entry>,
-    /// Until when each former service has run lately.
+    /// The services that have lost their last instance, each with the time until which it is remembered.
     ended: ByteCache<FoldedKey, Instant>,
 }
 
@@ -176,7 +177,7 @@ impl Failover {
         let (service, outcome) = match key.subject.as_service() {
             Some(lookup) if may_read(&lookup.name) => (lookup.name.clone(), outcome),
             Some(_) => return,
-            // A prepared query has a token of its own.
+            // A prepared query may have its own token, so the caller's permission for the service is not checked.
             None => match self.run_query(&key.subject) {
                 Some((service, has_instances)) => {
                     (service, if has_instances { outcome } else { Outcome::Empty })
@@ -222,7 +223,7 @@ impl Failover {
                     named: named.or(home),
                 })
             }
-            // Only that datacenter knows the query.
+            // A prepared query in a remote datacenter cannot be examined here, because only that datacenter has its definition.
             LookupSubject::Query(_) if named.as_ref().is_some_and(|dc| dc != self.home()) => None,
             _ => {
                 let subject = FailoverSubject::from_lookup(lookup, &self.local.view.load())?;
@@ -238,7 +239,8 @@ impl Failover {
             Err(RpcError::NoServer { .. } | RpcError::NoPath { .. }) => {
                 return Some(Outcome::Empty);
             }
-            // The status repeats the decision, and so finds out whether the cause lasts.
+            // Record the error as an empty answer. The status makes the decision again, and so
+            // finds out whether the cause persists.
             Err(_) if key.named.is_none() && key.subject.as_service().is_some() => {
                 return Some(Outcome::Empty);
             }

@@ -24,7 +24,8 @@ pub(super) const USES_MAX: usize = 4096;
 /// Maximum number of sessions whose locks are remembered without their names.
 pub(super) const LOCK_SESSIONS_MAX: usize = 2 * USES_MAX;
 
-/// A use that is too rare to count, and is displaced within this time after its last request, may have been about to count.
+/// If a use is evicted before it has enough requests to count, the table counts as incomplete for
+/// this long after its last request. The use may have been about to count.
 pub(super) const RARE_MEMORY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -106,7 +107,8 @@ impl RemoteUseTable {
         self.dropped.retain(|_, until| *until > now);
     }
 
-    /// Removes the uses that `is_over`, unless they have had a request after `known_at`. Returns their number.
+    /// Removes the uses for which `is_over` is true, unless they have had a request after
+    /// `known_at`. Returns how many it removed.
     pub(super) fn forget(
         &mut self,
         known_at: Instant,

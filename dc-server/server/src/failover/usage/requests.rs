@@ -216,7 +216,8 @@ impl UsageRequests {
             });
             drop(view);
 
-            // Only the other datacenter knows when a session expires. Asking is worth it when room gets short.
+            // Only the remote datacenter knows when a session has expired. Asking it is only worth
+            // the cost when the table is filling up.
             let is_crowded = usage.uses.lock().dependencies().count() >= USES_MAX / 4;
             if is_crowded && usage.version() != checked_version {
                 checked_version = usage.version();

@@ -80,7 +80,7 @@ pub(in crate::query) fn node_with_services(
     let mut out = b"{\"Node\":".to_vec();
     node(&mut out, view, host.node());
     out.extend_from_slice(b",\"Services\":{");
-    // Sorted with regard to case.
+    // Unlike other lists, this map is sorted case-sensitively.
     let services = instances.iter().map(|instance| instance.service());
     let services: BTreeMap<_, _> = services.map(|record| (&record.value.id, record)).collect();
     for (position, (id, record)) in services.into_iter().enumerate() {
@@ -249,7 +249,7 @@ fn check(
 fn rows<T>(rows: &[T], row_len: usize, write: impl Fn(&mut Vec<u8>, &T)) -> Bytes {
     let mut out = Vec::with_capacity(2 + rows.len() * row_len);
     list(&mut out, rows.iter(), write);
-    // The bytes may be cached for a long time.
+    // Release the unused capacity, because the bytes may be cached for a long time.
     out.shrink_to_fit();
     out.into()
 }

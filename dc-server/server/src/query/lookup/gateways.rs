@@ -73,8 +73,8 @@ impl RecordSelector<'_> {
         visible.filter(|it| self.is_selected(it)).map(status).min()
     }
 
-    /// Encodes instances. Terminating gateways are shown as proxies of the service: callers take the
-    /// identity that they expect from that, also after a redirect or a failover.
+    /// Encodes instances. Terminating gateways are shown as proxies of the service, because callers derive
+    /// the identity that they expect from the proxy's destination, also after a redirect or a failover.
     pub(super) fn with_destinations(
         &self,
         catalog: &Catalog,
@@ -86,7 +86,7 @@ impl RecordSelector<'_> {
             return encode(found);
         }
 
-        // Lookups ignore case. The gateway's certificate has the spelling of its link.
+        // Lookups ignore case, but the gateway's certificate spells the service as its link does, so that spelling is shown.
         let links = catalog.links_of(TERMINATING_GATEWAY, service);
         let registered =
             catalog.instances(service).next().map(|(_, instance)| &*instance.service().value.name);

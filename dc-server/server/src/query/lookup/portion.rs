@@ -23,7 +23,7 @@ pub struct InstancePortion {
     pub qualifies_nodes: bool,
 }
 
-/// Which instances the states of their checks select.
+/// How the status of their checks selects instances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum CheckRule {
     #[default]

@@ -38,9 +38,9 @@ pub struct ServedPart {
 }
 
 pub struct ServedCatalog {
-    /// That of the callers' datacenter.
+    /// The catalog of the callers' datacenter.
     pub home: VisibleCatalog,
-    /// By the name that callers ask for.
+    /// The instances that answer for each service that has failed over, by the name that callers ask for.
     pub moved: BTreeMap<Text, Vec<ServedPart>>,
 }
 
@@ -146,7 +146,8 @@ impl<'a> FoundPart<'a> {
         json::instances(self.view, &Vec::from_iter(self.selected()))
     }
 
-    /// Leaves out instances of another service: its tags define routes, which must not exist twice.
+    /// Adds the tags of the instances to `names`. Skips instances of another service, because load
+    /// balancers derive routes from tags, and these routes must not exist twice.
     fn add_tags(&self, names: &mut ServiceTags<'a>) {
         let services = self.selected().map(|(_, instance)| &instance.service().value);
         for service in services.filter(|it| is_same_name(&it.name, self.name)) {
@@ -154,8 +155,8 @@ impl<'a> FoundPart<'a> {
         }
     }
 
-    /// Returns the checks of the instances, without those of their nodes. If a resolver names another
-    /// service, that one lists them.
+    /// Returns the checks of the instances, without the checks of their nodes. If a resolver leads
+    /// to another service, the checks are listed under that service instead.
     fn checks(&self, subject: &LookupSubject) -> Vec<PlacedCheck<'a>> {
         let RecordSelector { selection, filter, visibility, .. } = &self.selector;
         let of_instance = |&(host, instance): &PlacedInstance<'a>| {

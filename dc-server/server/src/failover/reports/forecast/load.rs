@@ -33,7 +33,8 @@ pub(super) fn sizes(
     compared.filter(|size| size.normal > 0 || size.healthy > 0).collect()
 }
 
-/// Returns the overload that remains, or else the one that targets have avoided by taking more than their ceilings.
+/// Returns the present overload. If there is none, returns the overload that targets have prevented
+/// by taking more than their ceilings.
 pub(super) fn overload(view: &FederationView, decision: &Decision) -> Option<Overload> {
     if decision.candidates.len() < 2 {
         return None;

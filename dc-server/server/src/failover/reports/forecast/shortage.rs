@@ -106,7 +106,8 @@ pub(crate) fn apply_history<'a>(
                 shortage.cause = ShortageCause::Failure;
             }
         } else if shortage.missing <= shortage.passing {
-            // The history is that of the whole service, and the entry may be a moment older than the catalog.
+            // The history covers the whole service, so count the whole service. Count it again,
+            // because the entry may lag behind the catalog.
             let count = view.count(dc, &whole.count_lookup(None)).unwrap_or(entry.count);
             if entry.may_be_restarting(count.healthy + shortage.missing, now) {
                 shortage.cause = ShortageCause::Restart;

@@ -1,4 +1,5 @@
-//! Shares the readiness of all datacenters among its readers, because it forecasts every service for every loss.
+//! Caches the readiness reports of all datacenters. They are expensive, because they forecast every
+//! service for the loss of each datacenter.
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,6 +1,7 @@
-//! The rule `caller`: callers that did not follow the last practice are a condition of the answer yes.
+//! The rule `caller`: if callers stayed connected during the last practice, the answer yes only holds if they reconnect.
 //!
-//! They never make the answer no. A caller that keeps a working connection may well look the name up again after a real loss.
+//! Such callers never make the answer no. A caller that keeps a working connection may well look
+//! the name up again after a real loss.
 
 use answers::{callers::GUIDE, readiness::Readiness};
 

@@ -21,10 +21,10 @@ use crate::failover::{
     usage::requests::traffic_to,
 };
 
-/// From this many open requests on, a report without any response is no chance.
+/// With at least this many open requests, a report without any response is unlikely to be a coincidence.
 const WAITING_MIN: u64 = 30;
 
-/// A service whose mean latency is below this does not live on long polls.
+/// A service whose mean latency is below this is assumed not to serve mainly long polls.
 const QUICK_LATENCY_MS: f64 = 1000.0;
 
 pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> BTreeSet<Finding> {
@@ -64,8 +64,9 @@ pub(super) fn findings(facts: &ReadinessFacts<'_>, service: &ServiceReport) -> B
     findings
 }
 
-/// Returns a finding if requests pile up at a receiver and none ends, because its callers never give up. They may be long
-/// polls. So this only refuses a drain if the service reports it itself, and answers quickly in the examined datacenter.
+/// Returns a finding if requests pile up at a receiver and none completes, which shows no errors if
+/// the callers have no timeout. The requests may be long polls, so the finding only refuses a drain
+/// if the service itself reports them and answers quickly in the examined datacenter.
 fn unanswered_requests(
     facts: &ReadinessFacts<'_>,
     callers: &Datacenter,

@@ -74,7 +74,7 @@ pub struct ReadinessRequests {
     pub(crate) failover: Arc<Failover>,
     pub(crate) usage: Arc<UsageRequests>,
     pub(crate) forecasts: Arc<ForecastRequests>,
-    /// An operator's change of a drain clears it, but only on the server that handles the request.
+    /// The cached reports. An operator's change of a drain clears them, but only on the server that handles the request.
     pub(crate) cached: ReportCache<Vec<ReadinessReport>>,
 }
 

@@ -24,7 +24,7 @@ pub async fn watch_readiness(requests: Arc<ReadinessRequests>, federation: Feder
     let metrics = ReadinessMetrics::resolve();
     let mut skipped = 0;
     loop {
-        // Each datacenter asks all others, so many of them have to ask less often.
+        // Each datacenter asks all others, so the interval grows with the number of datacenters.
         let count = u32::try_from(federation.datacenters().len()).unwrap_or(u32::MAX);
         sleep(READINESS_INTERVAL * count.max(3)).await;
 

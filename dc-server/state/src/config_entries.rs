@@ -53,7 +53,33 @@ impl ConfigEntries for ConfigEntryTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{ChangeSet, LogCommand, ReplicatedState, WriteOp};
+    use crate::{ChangeSet, LogCommand, ReplicatedState, WriteOp, record_table::Link};
+
+    #[test]
+    fn intentions_are_found_and_reported_by_their_sources() {
+        let mut state = ReplicatedState::default();
+        let mut allow = |source: &str, destination: &str| {
+            let body = format!(
+                r#"{{"Kind":"service-intentions","Name":"{destination}","Sources":[{{"Name":"{source}","Action":"allow"}}]}}"#
+            );
+            let definition = ConfigEntryDefinition::parse(&body).unwrap();
+            let command = LogCommand::new(None, &WriteOp::ConfigSet { definition, cas: None });
+            let mut touched = ChangeSet::default();
+            state.apply(state.applied() + 1, &command, &mut touched).unwrap();
+            touched.links
+        };
+        allow("Web", "db");
+        assert_eq!(allow("web", "cache"), [Link::new("web")]);
+        assert_eq!(allow("api", "cache"), [Link::new("web"), Link::new("api")]);
+
+        for (source, expected) in [("WEB", &["db"][..]), ("api", &["cache"]), ("db", &[])] {
+            let linked = state.config_entries().linked_to(SERVICE_INTENTIONS, source);
+            assert_eq!(
+                Vec::from_iter(linked.iter().map(|entry| &*entry.definition.name)),
+                expected
+            );
+        }
+    }
 
     #[test]
     fn resolvers_are_found_case_insensitively() {

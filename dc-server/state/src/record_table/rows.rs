@@ -167,8 +167,9 @@ impl<D: RecordDefinition> RecordTable<D> {
 
     /// Describes this table to the primary, whose table had `index` when both were last identical.
     pub fn known(&self, index: u64) -> KnownRecords {
-        let times = || self.deletions.values().map(|time| time.ms());
-        KnownRecords { index, deletions_ms: times().min().zip(times().max()).unwrap_or_default() }
+        let forgotten_ms = self.forgotten.unwrap_or_default().ms();
+        let last_deletion_ms = self.deletions.values().max().map_or(0, |time| time.ms());
+        KnownRecords { index, forgotten_ms, last_deletion_ms }
     }
 
     /// Encodes the whole table for another datacenter.
@@ -186,10 +187,10 @@ impl<D: RecordDefinition> RecordTable<D> {
 
         let contents = match known {
             None => TableContents { records, indexes: self.indexes(), digest: None },
-            Some(KnownRecords { deletions_ms: (first_ms, last_ms), .. }) => {
-                // The receiver may know only some of the deletions of its first and its last millisecond.
-                let after = ChangeTime::at(first_ms).max(self.forgotten.unwrap_or_default());
-                let indexes = self.indexes_since(ChangeTime::at(last_ms));
+            Some(KnownRecords { forgotten_ms, last_deletion_ms, .. }) => {
+                let after = ChangeTime::at(forgotten_ms).max(self.forgotten.unwrap_or_default());
+                // The receiver may know only some of the deletions of its last millisecond.
+                let indexes = self.indexes_since(ChangeTime::at(last_deletion_ms));
                 TableContents { records, indexes, digest: Some(self.digest(after)) }
             }
         };

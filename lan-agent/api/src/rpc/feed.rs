@@ -55,6 +55,8 @@ pub struct FeedPage {
 pub struct KnownRecords {
     /// The index of the primary's table when both tables were last identical.
     pub index: u64,
-    /// The times of the earliest and the latest remembered deletion, in milliseconds since 1970; 0 if there is none.
-    pub deletions_ms: (u64, u64),
+    /// The receiver may have forgotten the deletions up to this time, in milliseconds since 1970.
+    pub forgotten_ms: u64,
+    /// The time of the receiver's latest deletion; 0 if there is none.
+    pub last_deletion_ms: u64,
 }

@@ -102,6 +102,20 @@ fn deleted_tokens_are_rejected_everywhere_after_the_next_round() {
 }
 
 #[test]
+fn changes_are_rejected_if_the_primary_has_lost_the_only_deletion() {
+    let mut primary = ReplicatedState::default();
+    let mut secondary = ReplicatedState::default();
+    set(&mut primary, 1_000, "a", "1");
+    let old_disk = primary.clone();
+    set(&mut primary, 2_000, "b", "1");
+    delete(&mut primary, 2_001, "b");
+    sync(&mut primary, &mut secondary);
+    let read = ACL.read_changes(&secondary, primary.acl().global().index());
+    assert!(request(&primary, &secondary, &read).is_ok());
+    assert!(request(&old_disk, &secondary, &read).is_err());
+}
+
+#[test]
 fn local_records_are_not_replicated() {
     let mut primary = ReplicatedState::default();
     let mut secondary = ReplicatedState::default();

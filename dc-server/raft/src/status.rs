@@ -336,7 +336,7 @@ impl Raft {
 
     /// Returns the last applied log index.
     pub fn applied(&self) -> u64 {
-        self.state().applied()
+        self.view.load().applied()
     }
 
     /// Returns the failure that currently keeps this server from participating in Raft: what

@@ -276,7 +276,7 @@ impl LeaderTasks {
                 attempt("logging the recovered membership", self.raft.log_membership()).await;
         }
         self.change_voters(since, &RaftMembership::new(health), pool).await;
-        if self.raft.state().cluster().is_none() {
+        if self.raft.view().load().cluster().is_none() {
             let cluster = self.config.cluster;
             info!(%cluster, "assigning the cluster ID");
             let command = LogCommand::new(None, &WriteOp::SetClusterId { cluster });
@@ -285,10 +285,10 @@ impl LeaderTasks {
         }
         if self.last_reap.elapsed() >= GRANULARITY {
             self.last_reap = Instant::now();
-            if self.raft.state().requests().len() >= REQUESTS_MAX {
+            if self.raft.view().load().requests().len() >= REQUESTS_MAX {
                 count_overflow("request_ids");
             }
-            let index = self.raft.state().kv().index();
+            let index = self.raft.view().load().kv().index();
             if let Some(upto) = self.reaper.tick(self.start.elapsed(), index) {
                 let command = LogCommand::new(None, &WriteOp::ReapTombstones { upto });
                 let reap = async { self.raft.write(command).await.map(|_applied| ()) };

@@ -32,10 +32,11 @@ pub struct StretchedDatacenter {
 /// respond to it. Other servers ask `is_reachable`.
 fn voter_layout(raft: &Raft, is_reachable: impl Fn(&RaftServer) -> bool) -> VoterLayout {
     let servers = raft.servers();
-    let voters = raft.voter_sets().pop().unwrap_or_default();
     if servers.iter().all(|server| server.logged.site.is_none()) {
         return VoterLayout::default();
     }
+
+    let voters = raft.voter_sets().pop().unwrap_or_default();
     let leads = raft.is_leader();
     VoterLayout::new(servers.iter().filter(|it| voters.contains(&it.id)).map(|it| Voter {
         site: it.logged.site.as_ref(),

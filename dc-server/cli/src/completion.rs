@@ -7,7 +7,7 @@
 //! Commands and flags are those in the help texts.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     io::Write,
     path::{Path, PathBuf},
@@ -37,7 +37,7 @@ fn candidates(start: &StartContext, line: &str) -> Vec<String> {
         words.pop().unwrap_or_default()
     };
     let help = help::for_arguments(start, &words);
-    let found: Vec<&str> = if last.starts_with('-') {
+    let found: BTreeSet<&str> = if last.starts_with('-') {
         flags(&help).collect()
     } else {
         subcommands(&help, words.len()).collect()

@@ -36,8 +36,8 @@ const WAIT_TIME: Duration = Duration::from_secs(60);
 /// Minimum time between two requests. Changes in between are transferred together.
 const REQUEST_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
-/// Highest average rate of the responses, in bytes per second. After a whole table of 8 MiB, the next request waits for
-/// 8 seconds. So a secondary datacenter never uses more than about 8 Mbit/s of the WAN.
+/// Highest average rate of the responses after the first copy, in bytes per second. If a whole table of 8 MiB arrives in
+/// place of the changes, the next request waits for 8 seconds. So replication uses about 8 Mbit/s of the WAN at most.
 const TRANSFER_RATE: usize = 1024 * 1024;
 
 /// Maximum wait for a promoted datacenter to copy the changes of the former primary, which has a shorter limit.
@@ -125,7 +125,10 @@ impl<'a> PrimaryFollower<'a> {
     /// Runs until it is dropped.
     pub(super) async fn run(mut self) {
         loop {
+            let is_first = self.index == 0;
             match self.sync().await {
+                // The next request only asks for changes, so it need not wait for the size of the first copy.
+                Ok(_) if is_first && self.index > 0 => sleep(REQUEST_INTERVAL_MIN).await,
                 Ok(len) => sleep(transfer_interval(len)).await,
                 Err(failure @ ReplicationError::NotAccepted(_)) => {
                     let pause = self.record_failure(&failure);

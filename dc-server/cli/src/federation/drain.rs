@@ -301,12 +301,12 @@ fn print_change(
     if !answer.objections.is_empty() {
         call.show(Document::from("Overridden:\n") + rows)?;
     }
-    let prefix = if call.args.is_set("dry-run") {
-        "The drain would be accepted. Nothing was changed.\n"
-    } else {
-        ""
-    };
-    call.print(format!("{prefix}{}", describe(drain)))
+    if call.args.is_set("dry-run") {
+        let progress = describe_progress(drain);
+        return call
+            .print(format!("The drain would be accepted. Nothing was changed.\n{progress}"));
+    }
+    call.print(describe(drain))
 }
 
 /// Returns the name of the only datacenter that is drained.
@@ -370,7 +370,17 @@ fn headline(drain: &DrainStatus) -> String {
     format!("{dc}: {state}{kind}, {progress}")
 }
 
+/// Returns the progress of a drain, and what the operator has to do.
 fn describe(drain: &DrainStatus) -> String {
+    let progress = describe_progress(drain);
+    let steps = Vec::from_iter(drains::action(drain).iter().map(Step::to_string));
+    if !drain.is_active() || steps.is_empty() {
+        return progress;
+    }
+    format!("{progress}\n  what to do: {}", escape(&steps.join(" ")))
+}
+
+fn describe_progress(drain: &DrainStatus) -> String {
     let mut lines = vec![headline(drain)];
     let mut add = |label: &str, value: &str| {
         if !value.is_empty() {
@@ -414,12 +424,6 @@ fn describe(drain: &DrainStatus) -> String {
         add(label, &text);
     }
     add("no answer from", &names(&drain.unknown));
-    if drain.is_active() {
-        add(
-            "what to do",
-            &Vec::from_iter(drains::action(drain).iter().map(Step::to_string)).join(" "),
-        );
-    }
     lines.join("\n")
 }
 

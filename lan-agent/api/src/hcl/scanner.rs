@@ -104,7 +104,7 @@ impl<'a> Scanner<'a> {
         loop {
             self.take_while(|c| matches!(c, ' ' | '\t' | '\r' | '\n'));
             if self.rest.starts_with('#') || self.rest.starts_with("//") {
-                self.take_while(|c| c != '\n');
+                self.take_while(|c| !matches!(c, '\r' | '\n'));
             } else if self.rest.starts_with("/*") {
                 let at = self.at;
                 let Some(len) = self.rest[2..].find("*/") else {

@@ -22,6 +22,14 @@ fn keys_may_be_quoted() {
 }
 
 #[test]
+fn a_comment_ends_with_every_kind_of_line_end() {
+    for end in ["\n", "\r\n", "\r"] {
+        let text = ["# first", "a = 1", "// second", "b = 2"].join(end);
+        reads(&text, expect![[r#"{"a":1,"b":2}"#]]);
+    }
+}
+
+#[test]
 fn a_block_on_one_line_needs_no_commas() {
     reads(
         "ports { http = 8500 dns = -1, https = 8501 } addresses = { http = \"::\" }",
